@@ -8,6 +8,7 @@ use super::key::ShardMap;
 use crate::compression::shared::ShardCompression;
 use crate::eviction::clock::SharedClock;
 use crate::eviction::policy::Policy;
+use crate::eviction::reports::DbReports;
 use crate::memory::defrag::Defragmenter;
 use crate::memory::object::Object;
 use crate::memory::sparse_slabs::DeletionBurst;
@@ -51,6 +52,9 @@ pub struct Shard {
     pub(super) rng: Rng,
     /// Whether the shard's [report](crate::eviction::reports) is outdated.
     pub(super) needs_report: bool,
+    /// One bit for each index of `dbs` that has changed since its entry in `db_reports`.
+    pub(super) unreported_dbs: u16,
+    pub(super) db_reports: Box<DbReports>,
     pub(super) removals: RemovalStats,
     /// Whether databases record keyspace events ([`crate::observe::events`]).
     pub(super) events_enabled: bool,
@@ -92,6 +96,8 @@ impl Shard {
             published_pinned_bytes: None,
             rng: Rng::seeded(seed),
             needs_report: false,
+            unreported_dbs: 0,
+            db_reports: Box::default(),
             removals: RemovalStats::default(),
             events_enabled: false,
             modified_keys_enabled: false,
@@ -192,6 +198,7 @@ impl Shard {
         self.unpublished_usage = self.unpublished_usage - taken.published_usage;
         taken.published_usage = MemoryUsage::default();
         self.needs_report = true;
+        self.unreported_dbs |= 1 << (number & self.index_mask);
         self.removals = self.removals + taken.removals;
         if let Some(observers) = taken.observers.take() {
             self.db(number).adopt_observers(observers, Some(&taken), 0);
@@ -223,6 +230,7 @@ impl Shard {
         let observers_a = self.db(a).observers_mut().take();
         let observers_b = self.db(b).observers_mut().take();
         self.dbs.swap(a, b);
+        self.unreported_dbs |= 1 << a | 1 << b;
         for (number, other, observers) in [(a, b, observers_a), (b, a, observers_b)] {
             self.pass_rules(number);
             if let Some(observers) = observers {
@@ -260,6 +268,7 @@ impl Shard {
         let mut delta = std::mem::take(&mut self.unpublished_usage);
         // Only databases that were accessed mutably can have changed.
         let mut touched = self.touched_dbs;
+        self.unreported_dbs |= touched;
         while touched != 0 {
             let number = touched.trailing_zeros() as usize;
             touched &= touched - 1;

@@ -1,4 +1,4 @@
-//! The LRU policies evict in the order of the last use. One test compares them with an exact model,
+//! The LRU policies evict in the order of the last use. Two tests compare them with an exact model,
 //! and two show what applications need that order for.
 
 use std::collections::BTreeMap;
@@ -43,6 +43,8 @@ struct Model {
     rng: Rng,
     round: u64,
     next_key: u64,
+    /// Whether a key has the hash tag, and so lies in one shard with all others that have it.
+    is_tagged: fn(u64) -> bool,
     /// For each key that existed at the last check or was used since, the round of its last use.
     last_use: BTreeMap<u64, u64>,
 }
@@ -50,8 +52,8 @@ struct Model {
 impl Model {
     /// A command on a key, after that for its database. Some of the keys share a hash tag, and
     /// the second database is far smaller than the first.
-    fn lines(key: u64, command: &str) -> [String; 2] {
-        let tag = if key.is_multiple_of(11) { "{tag}" } else { "" };
+    fn lines(&self, key: u64, command: &str) -> [String; 2] {
+        let tag = if (self.is_tagged)(key) { "{tag}" } else { "" };
         let select = format!("SELECT {}", u8::from(key.is_multiple_of(13)));
         [select, command.replace(" K", &format!(" {tag}{key}"))]
     }
@@ -70,11 +72,9 @@ impl Model {
 
     fn write(&mut self, key: u64, lines: &mut Vec<String>) {
         let (command, _) = TYPES[key as usize % TYPES.len()];
-        lines.extend(Self::lines(
-            key,
-            &command.replace(" V", &format!(" {}", self.value())),
-        ));
-        lines.extend(Self::lines(key, "EXPIRE K 10000"));
+        let command = command.replace(" V", &format!(" {}", self.value()));
+        lines.extend(self.lines(key, &command));
+        lines.extend(self.lines(key, "EXPIRE K 10000"));
         self.last_use.insert(key, self.round);
     }
 
@@ -99,10 +99,8 @@ impl Model {
                 self.write(key, &mut lines);
             } else {
                 let (_, uses) = TYPES[key as usize % TYPES.len()];
-                lines.extend(Self::lines(
-                    key,
-                    uses[self.rng.below(uses.len() as u64) as usize],
-                ));
+                let command = uses[self.rng.below(uses.len() as u64) as usize];
+                lines.extend(self.lines(key, command));
                 self.last_use.insert(key, self.round);
             }
         }
@@ -154,7 +152,7 @@ impl Model {
     }
 }
 
-fn compare_with_the_model(flags: &[&str]) -> (Server, Client) {
+fn compare_with_the_model(flags: &[&str], is_tagged: fn(u64) -> bool) -> (Server, Client) {
     let flags = [FLAGS, flags].concat();
     let mut first = Server::start(&[&flags[..], &["--dir", "."]].concat());
     let mut client = first.connect();
@@ -162,6 +160,7 @@ fn compare_with_the_model(flags: &[&str]) -> (Server, Client) {
         rng: Rng::seeded(seed()),
         round: 0,
         next_key: 0,
+        is_tagged,
         last_use: BTreeMap::new(),
     };
     for _ in 0..10 {
@@ -186,9 +185,17 @@ fn compare_with_the_model(flags: &[&str]) -> (Server, Client) {
 
 #[test]
 fn keys_are_evicted_in_the_order_of_their_last_use() {
-    compare_with_the_model(&["--maxmemory-policy", "volatile-lru", "--compression", "no"]);
-    let (_server, mut client) = compare_with_the_model(&[]);
+    let is_tagged = |key: u64| key.is_multiple_of(11);
+    let volatile = ["--maxmemory-policy", "volatile-lru", "--compression", "no"];
+    compare_with_the_model(&volatile, is_tagged);
+    let (_server, mut client) = compare_with_the_model(&[], is_tagged);
     assert!(count(&mut client, "compressed_values") > 100);
+}
+
+#[test]
+fn the_order_holds_if_one_of_many_shards_has_most_keys() {
+    let flags = ["--shards", "32", "--compression", "no"];
+    compare_with_the_model(&flags, |key| !key.is_multiple_of(5));
 }
 
 /// Reads pages of 3.5 KB with falling popularity, and stores those that are missing, until they

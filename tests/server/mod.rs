@@ -23,4 +23,5 @@ mod redis_names;
 mod shutdown;
 mod stalls;
 mod support_selftest;
+mod volatile_ttl;
 mod workers;

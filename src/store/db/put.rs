@@ -11,7 +11,6 @@ use crate::attributes::{Attributes, AttributesBuf};
 use crate::compression::DetachedValue;
 use crate::compression::codec::PLAIN_BYTES_MAX;
 use crate::entry::{self, AccessStats, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata, Queue};
-use crate::eviction::policy::Policy;
 use crate::expiry::hash_fields::next_field_expiry_ms;
 use crate::key::Key;
 use crate::memory::arena::{ArenaFull, CELL_BYTES_MAX, Handle, is_good_fit};
@@ -702,24 +701,15 @@ impl Db {
                 self.table.deadline_ms(handle).unwrap_or(0)
             });
         }
-        if self.eviction.policy == Policy::VolatileTtl {
-            self.follow_rank(new);
-        }
         // Most writes that only move a TTL take no memory, so the shard has no usage to publish.
         self.has_changed |= self.expiry.bytes() != index_bytes;
-    }
-
-    /// Tells eviction of an entry whose rank may have fallen.
-    #[inline(never)]
-    fn follow_rank(&mut self, handle: Handle) {
-        self.has_changed = true;
-        self.eviction.cover(&self.table, handle);
     }
 
     /// Gives an entry a stamp that may be older than its present one.
     pub(crate) fn set_stamp(&mut self, handle: Handle, stamp: u32) {
         entry::set_stamp(self.table.arena.cell_mut(handle), stamp);
-        self.follow_rank(handle);
+        self.has_changed = true;
+        self.eviction.cover(&self.table, handle);
     }
 
     /// As [`Db::put`], for an entry that keeps the place in the order of eviction that it had in

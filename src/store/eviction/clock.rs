@@ -15,7 +15,7 @@ use crate::entry;
 use crate::memory::arena::CELL_BYTES_MAX;
 
 /// Between two steps, the reads of a hot key change nothing, and so can share a lock.
-pub(crate) const STEP_MS: u64 = 100;
+const STEP_MS: u64 = 100;
 /// The unit of the clock.
 const TICK_MS: u64 = 4;
 /// The clock gains this much while new keys fill the limit.

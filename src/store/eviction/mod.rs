@@ -9,18 +9,24 @@
 //! |---|---|---|
 //! | LRU | small | the last access |
 //! | LFU, which is S3-FIFO | small and main | when the entry has joined its queue |
-//! | `volatile-ttl` | small | the expiration |
-//! | random | small | the last access, which decides only if no draw finds an evictable entry |
+//! | random, `volatile-ttl` | small | the last access, which decides only if all draws fail |
 //!
 //! A replica evicts no entry of its primary's slots: the primary does, and sends the removal.
 //!
 //! ```text
-//! policy    the maxmemory policies             state    the queues of a database, and who belongs there
-//! clock     the time of accesses               victims  removes the victims of one database
-//! queue     entries in the order of rank       search   chooses the shard and the database
-//! min_tree  the least of many numbers          s3fifo   the decisions of the LFU policies
-//! pinned    keys with the rule EVICT no        ghost    fingerprints of evicted keys
-//! reports   what the search knows of each shard
+//! policy       the maxmemory policies
+//! clock        the time of accesses
+//! queue        entries in the order of rank
+//! min_tree     the least of many numbers
+//! state        the queues of a database, and who belongs there
+//! pinned       keys with the rule EVICT no
+//! victims      removes the victims of one database
+//! search       chooses the shard and the database
+//! reports      what the search knows of each shard and database
+//! report_tree  finds the shard that is next, without reading all
+//! sampling     random keys, and the pool of volatile-ttl
+//! s3fifo       the decisions of the LFU policies
+//! ghost        fingerprints of evicted keys
 //! ```
 
 pub(crate) mod clock;
@@ -29,8 +35,10 @@ mod min_tree;
 pub mod pinned;
 pub mod policy;
 pub(crate) mod queue;
+mod report_tree;
 pub(crate) mod reports;
 pub(crate) mod s3fifo;
+mod sampling;
 pub(crate) mod search;
 pub(crate) mod state;
 #[cfg(test)]

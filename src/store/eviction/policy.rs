@@ -17,7 +17,7 @@ pub enum Policy {
     VolatileLfu,
     /// A random entry with an expiration.
     VolatileRandom,
-    /// The entry that expires first.
+    /// Among a few random entries with an expiration, the one that expires first.
     VolatileTtl,
 }
 
@@ -38,9 +38,13 @@ impl Policy {
         )
     }
 
+    /// Whether the victims come from random draws.
     #[inline]
-    pub(crate) fn is_random(self) -> bool {
-        matches!(self, Self::AllkeysRandom | Self::VolatileRandom)
+    pub(crate) fn draws_keys(self) -> bool {
+        matches!(
+            self,
+            Self::AllkeysRandom | Self::VolatileRandom | Self::VolatileTtl
+        )
     }
 
     #[inline]

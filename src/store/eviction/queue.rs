@@ -12,6 +12,7 @@
 //! The order is exact, however the entries have arrived, and takes one byte for each cell. A linked
 //! list would take eight, and a read would change three entries.
 
+use super::clock::tick_of;
 use super::min_tree::MinTree;
 pub(crate) use super::min_tree::{NO_RANK, Rank};
 use crate::entry::{self, Queue};
@@ -123,12 +124,12 @@ impl RankedQueue {
     }
 
     /// Visits the block with the lowest bound, and lets `decide` say what becomes of each head
-    /// there. The queue must not be empty.
+    /// there. The queue must not be empty. `now` is the present tick of the access clock.
     #[inline]
     pub(super) fn visit(
         &mut self,
         arena: &Arena,
-        rank_of: impl Fn(Handle, &[u8]) -> Rank,
+        now: u64,
         mut decide: impl FnMut(Handle) -> Verdict,
     ) {
         let bound = self.slabs.least_rank();
@@ -141,7 +142,7 @@ impl RankedQueue {
             if entry::queue(cell) != self.name {
                 continue;
             }
-            let rank = rank_of(handle, cell);
+            let rank = tick_of(cell, now);
             let verdict = if rank > bound {
                 Verdict::Stays
             } else {

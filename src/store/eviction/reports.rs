@@ -1,97 +1,112 @@
 //! Each shard publishes a *report* with the bounds and sizes of its queues, for the
 //! [search](super::search). A reported bound may be too low, which costs the search one needless
 //! lock.
+//!
+//! A shard keeps such a report of each of its databases, too. So eviction reads only the databases
+//! that have changed, and those that it evicts from.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use super::policy::Policy;
-use super::queue::{NO_RANK, Rank};
+use super::queue::NO_RANK;
+use super::report_tree::{Report, ReportTree};
+use super::sampling::Pool;
 use crate::entry::Queue;
 use crate::shard::Shard;
+use larder_base::limits::DATABASES_MAX;
+use larder_base::lock::Mutex;
 
-/// A reported size may be off by the true one divided by this, which saves writes to shared memory.
-const SIZE_ERROR_DIVISOR: usize = 64;
+const QUEUES: [Queue; 2] = [Queue::Small, Queue::Main];
+
+/// The place of a queue in [`QUEUES`].
+#[inline]
+fn place(queue: Queue) -> usize {
+    usize::from(queue == Queue::Main)
+}
 
 /// What the search knows of the shards without their locks.
 #[derive(Debug)]
 pub(crate) struct Reports {
-    /// By shard.
-    small: Box<[Report]>,
-    main: Box<[Report]>,
+    trees: [ReportTree; QUEUES.len()],
     pub(super) is_lfu: AtomicBool,
-    pub(super) is_random: AtomicBool,
+    pub(super) draws_keys: AtomicBool,
     /// Seeds the draws of shards.
     pub(super) draws: AtomicU64,
-}
-
-/// One queue in all databases of a shard. Only the holder of the shard's lock writes it.
-#[derive(Debug)]
-pub(super) struct Report {
-    pub(super) bound: AtomicU64,
-    pub(super) bytes: AtomicUsize,
-}
-
-impl Report {
-    #[inline]
-    fn renew(&self, bound: Rank, bytes: usize) {
-        if self.bound.load(Relaxed) != bound {
-            self.bound.store(bound, Relaxed);
-        }
-        if self.bytes.load(Relaxed).abs_diff(bytes) > bytes / SIZE_ERROR_DIVISOR {
-            self.bytes.store(bytes, Relaxed);
-        }
-    }
+    /// No other lock is taken under this one.
+    pub(super) pool: Mutex<Pool>,
 }
 
 impl Reports {
     pub(crate) fn new(shards: usize, policy: Policy) -> Self {
-        let reports = || {
-            (0..shards)
-                .map(|_| Report {
-                    bound: NO_RANK.into(),
-                    bytes: 0.into(),
-                })
-                .collect()
-        };
         Self {
-            small: reports(),
-            main: reports(),
+            trees: QUEUES.map(|_| ReportTree::new(shards)),
             is_lfu: policy.is_lfu().into(),
-            is_random: policy.is_random().into(),
+            draws_keys: policy.draws_keys().into(),
             draws: AtomicU64::new(0),
+            pool: Mutex::default(),
         }
     }
 
     pub(crate) fn set_policy(&self, policy: Policy) {
         self.is_lfu.store(policy.is_lfu(), Relaxed);
-        self.is_random.store(policy.is_random(), Relaxed);
+        self.draws_keys.store(policy.draws_keys(), Relaxed);
     }
 
     #[inline]
-    pub(super) fn of(&self, queue: Queue) -> &[Report] {
-        if queue == Queue::Main {
-            &self.main
-        } else {
-            &self.small
-        }
+    pub(super) fn of(&self, queue: Queue) -> &ReportTree {
+        &self.trees[place(queue)]
     }
 
     /// Publishes the present state of a shard.
     #[inline(never)]
-    pub(crate) fn renew(&self, number: usize, shard: &Shard) {
-        const QUEUES: [Queue; 2] = [Queue::Small, Queue::Main];
-        let mut bounds = [NO_RANK; 2];
-        let mut bytes = [0; 2];
-        for db in shard.dbs.iter().flatten() {
-            for (at, queue) in QUEUES.into_iter().enumerate() {
-                bounds[at] = bounds[at].min(db.eviction.bound(queue));
-                bytes[at] += db.eviction.queued_bytes(queue);
-            }
+    pub(crate) fn renew(&self, number: usize, shard: &mut Shard) {
+        shard.unreported_dbs |= shard.touched_dbs;
+        shard.renew_db_reports();
+        for (tree, reports) in self.trees.iter().zip(&shard.db_reports.0) {
+            tree.set(
+                number,
+                reports.iter().copied().fold(Report::EMPTY, Report::merge),
+            );
         }
+    }
+}
 
-        for (at, queue) in QUEUES.into_iter().enumerate() {
-            self.of(queue)[number].renew(bounds[at], bytes[at]);
+/// For each queue, the reports of a shard's databases by their index.
+#[derive(Debug)]
+pub(crate) struct DbReports([[Report; DATABASES_MAX]; QUEUES.len()]);
+
+impl Default for DbReports {
+    fn default() -> Self {
+        Self([[Report::EMPTY; DATABASES_MAX]; QUEUES.len()])
+    }
+}
+
+impl DbReports {
+    #[inline]
+    pub(super) fn of(&self, queue: Queue) -> &[Report; DATABASES_MAX] {
+        &self.0[place(queue)]
+    }
+}
+
+impl Shard {
+    /// Renews the reports of the databases that may have changed since their last one.
+    #[inline]
+    pub(super) fn renew_db_reports(&mut self) {
+        let mut changed = std::mem::take(&mut self.unreported_dbs);
+        while changed != 0 {
+            let index = changed.trailing_zeros() as usize % DATABASES_MAX;
+            changed &= changed - 1;
+
+            for queue in QUEUES {
+                let report = self.dbs[index].as_ref().map_or(Report::EMPTY, |db| {
+                    let bound = db.eviction.bound(queue);
+                    // A queue that is empty until its rebuild can be drawn, too.
+                    let bytes = db.eviction.queued_bytes(queue) + usize::from(bound != NO_RANK);
+                    Report { bound, bytes }
+                });
+                self.db_reports.0[place(queue)][index] = report;
+            }
         }
     }
 }

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64};
 
-use super::clock::{STEP_MS, tick_of};
+use super::clock::tick_of;
 use super::ghost::GhostQueue;
 use super::policy::Policy;
-use super::queue::{LAST_RANK, NO_RANK, Rank, RankedQueue, Verdict};
+use super::queue::{NO_RANK, Rank, RankedQueue, Verdict};
 use super::s3fifo;
 use crate::entry::{self, Queue};
 use crate::index::{KeyHash, ScanPosition};
@@ -71,13 +71,7 @@ impl EvictionState {
 
     /// Changes the policy, and starts the rebuild if that has other queues or ranks.
     pub(crate) fn set_policy(&mut self, table: &mut EntryTable, policy: Policy) {
-        let kind = |policy: Policy| {
-            [
-                policy.is_volatile(),
-                policy.is_lfu(),
-                policy == Policy::VolatileTtl,
-            ]
-        };
+        let kind = |policy: Policy| [policy.is_volatile(), policy.is_lfu()];
         if kind(policy) != kind(self.policy) {
             self.ghosts = GhostQueue::default();
             self.rebuild_all(table);
@@ -153,19 +147,6 @@ impl EvictionState {
         }
     }
 
-    /// Gives the rank of an entry by its handle and its cell.
-    #[inline(always)]
-    fn ranking(policy: Policy, table: &EntryTable) -> impl Fn(Handle, &[u8]) -> Rank {
-        let now = table.clock.now();
-        move |handle, cell| {
-            if policy == Policy::VolatileTtl {
-                rank_by_expiration(table, handle)
-            } else {
-                tick_of(cell, now)
-            }
-        }
-    }
-
     /// See [`RankedQueue::visit`].
     #[inline]
     pub(super) fn visit(
@@ -174,9 +155,8 @@ impl EvictionState {
         queue: Queue,
         decide: impl FnMut(Handle) -> Verdict,
     ) {
-        let rank_of = Self::ranking(self.policy, table);
         if let Some(queue) = self.ranked_mut(queue) {
-            queue.visit(&table.arena, rank_of, decide);
+            queue.visit(&table.arena, table.clock.now(), decide);
         }
     }
 
@@ -316,10 +296,9 @@ impl EvictionState {
     /// See [`RankedQueue::cover`].
     #[inline]
     pub(crate) fn cover(&mut self, table: &EntryTable, handle: Handle) {
-        let policy = self.policy;
         let cell = table.arena.cell(handle);
         if let Some(queue) = self.ranked_mut(entry::queue(cell)) {
-            let rank = Self::ranking(policy, table)(handle, cell);
+            let rank = tick_of(cell, table.clock.now());
             let is_head = rank < queue.bound();
             queue.cover(&table.arena, handle, rank);
             self.needs_report |= is_head;
@@ -372,7 +351,6 @@ impl EvictionState {
         table: &EntryTable,
         observers: &crate::observe::registry::ObserverRegistry,
     ) {
-        let rank_of = Self::ranking(self.policy, table);
         let mut bytes = [0; 4];
         let mut entries = [0; 4];
         for handle in (0..table.arena.slab_count()).flat_map(|slab| table.arena.used_cells(slab, 0))
@@ -396,7 +374,7 @@ impl EvictionState {
                 self.queue_for(table, handle, observers.is_replica_slot(slot), by_s3fifo)
             );
             if let Some(queue) = self.ranked(queue) {
-                let rank = rank_of(handle, cell);
+                let rank = tick_of(cell, table.clock.now());
                 assert!(queue.covers(handle, rank) && queue.bound() <= rank);
             }
         }
@@ -409,11 +387,4 @@ impl EvictionState {
             [self.small.entry_bytes, self.main.entry_bytes, pinned_bytes]
         );
     }
-}
-
-/// It is as coarse as the access clock, so that eviction does not change shards for each victim.
-#[inline(never)]
-fn rank_by_expiration(table: &EntryTable, handle: Handle) -> Rank {
-    let deadline_ms = table.deadline_ms(handle).unwrap_or(u64::MAX);
-    (deadline_ms / STEP_MS).min(LAST_RANK)
 }

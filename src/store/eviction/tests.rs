@@ -9,7 +9,7 @@ use super::queue::{BLOCK_CELLS, NO_RANK};
 use super::s3fifo;
 use super::search::VictimSearch;
 use super::victims::{Due, EXAMINED_PER_SLICE, EvictionSlice, Evictor, REBUILD_COST};
-use crate::db::{Db, ExpiryUpdate};
+use crate::db::{Db, ExpiryUpdate, NewString};
 use crate::entry::Queue;
 use crate::keyspace::Keyspace;
 use crate::transfer::export::SlotExport;
@@ -50,8 +50,7 @@ pub(crate) fn evict_one(db: &mut Db, rng: &mut Rng) -> bool {
 }
 
 fn run_slice(keyspace: &Keyspace, bytes: i64) -> Option<i64> {
-    VictimSearch::new(keyspace, 0, keyspace.all_shards(), 0)
-        .run_slice(bytes, &|shard| Some(keyspace.lock(shard)))
+    VictimSearch::new(keyspace, 0, 0).run_slice(bytes, &|shard| Some(keyspace.lock(shard)))
 }
 
 /// Evicts until no entry may be evicted, and returns the number of entries that stay in a database.
@@ -59,6 +58,20 @@ pub(super) fn evict_all(keyspace: &Keyspace, db: usize) -> usize {
     assert!((0..10_000).any(|_| run_slice(keyspace, i64::MAX).is_none()));
     keyspace.lock(0).db(db).validate();
     keyspace.entries(db)
+}
+
+/// Writes a short value into any database.
+fn set_in(keyspace: &Keyspace, db: usize, name: &str, expiry: ExpiryUpdate, now_ms: u64) {
+    let key = keyspace.shard_map().key(name.as_bytes());
+    let new = NewString {
+        bytes: b"value",
+        raw: false,
+    };
+    keyspace
+        .lock(key.shard)
+        .db(db)
+        .set_string(&key, None, new, expiry, now_ms)
+        .expect("the arena is not full");
 }
 
 /// Writes the keys, each a second after the one before, and with a TTL that ends in the same order.
@@ -204,7 +217,7 @@ fn copies_do_not_displace_the_keys_of_their_shard() {
 
 #[test]
 fn keys_that_were_taken_over_leave_with_the_own_keys_of_their_age() {
-    for policy in QUEUE_POLICIES.into_iter().chain([Policy::VolatileTtl]) {
+    for policy in QUEUE_POLICIES {
         let keyspace = keyspace(2, policy, 1);
         let names = tagged_names(6000);
         keyspace.set_replica_slots([slot_of(b"a")], true);
@@ -289,7 +302,7 @@ fn only_the_primary_evicts_the_keys_of_a_slot() {
 
 #[test]
 fn the_keys_of_a_paused_slot_wait_and_keep_their_places() {
-    for policy in [Policy::AllkeysLru, Policy::AllkeysLfu, Policy::VolatileTtl] {
+    for policy in [Policy::AllkeysLru, Policy::AllkeysLfu] {
         let keyspace = keyspace(0, policy, 1);
         let names = tagged_names(600);
         write_slowly(&keyspace, &names, START_MS);
@@ -341,7 +354,7 @@ fn s3fifo_keeps_the_bound_on_memory_when_all_keys_are_hot() {
     }
 
     keyspace.set_limit_bytes(16 << 20);
-    let mut search = VictimSearch::new(&keyspace, 0, keyspace.all_shards(), 0);
+    let mut search = VictimSearch::new(&keyspace, 0, 0);
     let mut run_slice = || search.run_slice(1, &|shard| Some(keyspace.lock(shard)));
     assert_eq!(run_slice(), Some(0));
     assert!(run_slice() > Some(0));
@@ -393,16 +406,154 @@ fn random_eviction_takes_the_same_part_of_a_hash_tag() {
 }
 
 #[test]
-fn volatile_ttl_evicts_the_earliest_keys_of_all_shards() {
+fn the_order_spans_all_databases_and_survives_a_swap() {
+    let keyspace = keyspace(2, Policy::AllkeysLru, 1);
+    let name = |number: usize| format!("key{number}");
+    // Three keys in a row have the same database.
+    let db_of = |number: usize| number / 3 % 16;
+    for (number, now_ms) in (0..600).zip((START_MS..).step_by(1000)) {
+        let expiry = ExpiryUpdate::Clear;
+        set_in(&keyspace, db_of(number), &name(number), expiry, now_ms);
+    }
+
+    for number in 0..600 {
+        let exists = |db| {
+            keyspace.with_key(db, name(number).as_bytes(), |db, key| {
+                db.peek(key).is_some()
+            }) == Some(true)
+        };
+        assert_eq!((0..16).filter(|&db| exists(db)).count(), 1, "{number}");
+        for shard in 0..keyspace.shards() {
+            keyspace.lock(shard).swap_dbs(0, 1 + number % 15, START_MS);
+        }
+
+        assert!(run_slice(&keyspace, 1) > Some(0));
+        assert!(!(0..16).any(exists), "{number} is not the next victim");
+    }
+}
+
+#[test]
+fn one_lock_serves_all_databases_whose_entries_are_due() {
+    let keyspace = keyspace(0, Policy::AllkeysLru, 1);
+    for db in 0..16 {
+        set_in(&keyspace, db, "key", ExpiryUpdate::Clear, START_MS);
+    }
+
+    let locks = Cell::new(0);
+    VictimSearch::new(&keyspace, 0, 0).run_slice(i64::MAX, &|shard| {
+        locks.set(locks.get() + 1);
+        Some(keyspace.lock(shard))
+    });
+    assert_eq!(keyspace.removals().evicted, 16);
+    assert_eq!(locks.get(), 1);
+}
+
+#[test]
+fn volatile_ttl_evicts_early_keys_of_all_shards() {
     for shard_bits in [3, 6] {
         for (lasting, brief) in [("{lasting}", "brief"), ("lasting", "{brief}")] {
             let keyspace = cache(shard_bits, Policy::VolatileTtl);
             write(&keyspace, lasting, 0..3000, 2 * HOUR_MS);
             write(&keyspace, brief, 0..12_000, HOUR_MS);
-            assert_eq!(read(&keyspace, lasting, 0..3000), 3000);
-            assert_eq!(read(&keyspace, brief, 0..6000), 0);
+
+            // Without the pool, a hash tag would lose keys in proportion to its size.
+            let lasting_left = read(&keyspace, lasting, 0..3000);
+            assert!(lasting_left > 2990, "{lasting_left}");
+
+            // About one in a hundred of these is never drawn.
+            let earliest_left = read(&keyspace, brief, 0..3000);
+            assert!(earliest_left < 100, "{earliest_left}");
         }
     }
+}
+
+/// The keys with a TTL are all, many or few. So the draws use the arena or the expiry index.
+#[test]
+fn a_lock_is_drawn_as_seldom_as_any_key_with_a_ttl() {
+    for policy in [Policy::VolatileTtl, Policy::VolatileRandom] {
+        for (shard_bits, lasting) in [(0, 0), (0, 4000), (0, 40_000), (4, 0)] {
+            let keyspace = keyspace(shard_bits, policy, 1);
+            let set_for = |name: String, ttl_ms| {
+                let expiry = ExpiryUpdate::At(START_MS + ttl_ms);
+                set_in(&keyspace, 0, &name, expiry, START_MS);
+            };
+            for number in 0..lasting {
+                let name = format!("keep{number}");
+                set_in(&keyspace, 0, &name, ExpiryUpdate::Clear, START_MS);
+            }
+            for number in 0..10_000 {
+                set_for(format!("page{number}"), HOUR_MS + number);
+            }
+            for number in 0..100 {
+                set_for(format!("lock{number}"), 30_000);
+            }
+
+            // Each lock is among the 1,000 samples with a probability of a tenth.
+            for _ in 0..200 {
+                assert!(run_slice(&keyspace, 1) > Some(0));
+            }
+            let locks_left = read(&keyspace, "lock", 0..100);
+            assert!(locks_left > 80, "{policy:?}, {lasting}: {locks_left}");
+            assert_eq!(read(&keyspace, "keep", 0..lasting), lasting as usize);
+        }
+    }
+}
+
+#[test]
+fn volatile_ttl_compares_a_few_keys_across_shards_and_databases() {
+    let keyspace = keyspace(6, Policy::VolatileTtl, 1);
+    for number in 0..200 {
+        // The even databases have the keys that expire first.
+        let expiry = ExpiryUpdate::At(START_MS + HOUR_MS * (1 + number % 2) + number);
+        let db = number as usize % 16;
+        set_in(&keyspace, db, &format!("key{number}"), expiry, START_MS);
+    }
+
+    for _ in 0..50 {
+        assert!(run_slice(&keyspace, 1) > Some(0));
+    }
+    let late_left: usize = (1..16).step_by(2).map(|db| keyspace.entries(db)).sum();
+    assert!(late_left >= 99, "{late_left}");
+}
+
+#[test]
+fn the_pool_evicts_no_key_that_has_changed_since_its_sample() {
+    for expiry in [ExpiryUpdate::Clear, ExpiryUpdate::At(START_MS + HOUR_MS)] {
+        let keyspace = keyspace(0, Policy::VolatileTtl, 1);
+        write(&keyspace, "renewed", 0..100, 1000);
+        for _ in 0..10 {
+            run_slice(&keyspace, 1);
+        }
+
+        for number in 0..100 {
+            let name = format!("renewed{number}");
+            set(&keyspace, name.as_bytes(), &VALUE, expiry, START_MS);
+        }
+        write(&keyspace, "brief", 0..1000, 2000);
+        for _ in 0..20 {
+            assert!(run_slice(&keyspace, 1) > Some(0));
+        }
+        assert_eq!(read(&keyspace, "renewed", 0..100), 100);
+    }
+}
+
+#[test]
+fn the_pool_evicts_no_key_of_a_slot_that_was_paused_since() {
+    let keyspace = keyspace(0, Policy::VolatileTtl, 1);
+    write(&keyspace, "{a}", 0..100, 1000);
+    for _ in 0..10 {
+        run_slice(&keyspace, 1);
+    }
+
+    write(&keyspace, "own", 0..100, HOUR_MS);
+    keyspace.with_slot(slot_of(b"a"), |db, slot| {
+        SlotRole::new(db, slot).hide();
+        SlotRole::new(db, slot).set_paused(true);
+    });
+    for _ in 0..20 {
+        assert!(run_slice(&keyspace, 1) > Some(0));
+    }
+    assert_eq!(read(&keyspace, "own", 0..100), 80);
 }
 
 #[test]

@@ -3,8 +3,9 @@
 use smallvec::SmallVec;
 
 use super::policy::Policy;
-use super::queue::{BLOCK_CELLS, LAST_RANK, Rank, Verdict};
+use super::queue::{BLOCK_CELLS, LAST_RANK, NO_RANK, Rank, Verdict};
 use super::s3fifo;
+use super::sampling::Sample;
 use crate::db::Db;
 use crate::entry::{self, Queue};
 use crate::memory::arena::Handle;
@@ -22,8 +23,6 @@ const VICTIMS_PER_BATCH: usize = 16;
 const REBUILT_PER_STEP: usize = 64;
 /// Such an entry counts as this many examined cells, because it has no neighbours in the cache.
 pub(super) const REBUILD_COST: usize = 4;
-/// Entries that a random policy draws to find one that it may evict.
-const DRAWN_MAX: usize = 16;
 
 /// The bounds and the progress of one slice of eviction.
 #[derive(Debug, Default)]
@@ -61,6 +60,14 @@ pub(super) struct Due {
     pub(super) rank_max: Rank,
 }
 
+impl Due {
+    /// For the policies that draw their victims, and have only the small queue.
+    pub(super) const ANY: Self = Self {
+        queue: Queue::Small,
+        rank_max: NO_RANK,
+    };
+}
+
 /// An entry that is taken from its queue.
 #[derive(Clone, Copy)]
 struct Taken {
@@ -95,13 +102,10 @@ impl<'a> Evictor<'a> {
         let rank_max = due.rank_max.min(LAST_RANK);
         let mut victims = Batch::new();
         while slice.is_open() && self.db.eviction.bound(due.queue) <= rank_max {
-            if let Some(handle) = self.draw(due.queue, rng) {
-                let bytes = self.db.table.footprint(handle);
-                self.db
-                    .eviction
-                    .remove(&mut self.db.table.arena, handle, bytes);
-                slice.count_victim(bytes);
-                victims.push(Taken { handle, bytes });
+            if self.db.eviction.policy.draws_keys()
+                && let Some(handle) = self.db.draw_victim(rng)
+            {
+                victims.push(self.take_drawn(handle, slice));
             } else {
                 self.take_heads(due.queue, slice, &mut victims);
             }
@@ -114,31 +118,26 @@ impl<'a> Evictor<'a> {
         self.remove(due.queue, &victims);
     }
 
-    /// Under a random policy, an entry of the queue, if a few draws find one.
-    #[inline]
-    fn draw(&self, queue: Queue, rng: &mut Rng) -> Option<Handle> {
-        let Db {
-            table,
-            expiry,
-            eviction,
-            observers,
-            ..
-        } = &*self.db;
-        if !eviction.policy.is_random() {
-            return None;
+    /// Evicts the entry of a sample, unless it has gone or got another TTL since.
+    pub(super) fn evict_sample(&mut self, sample: Sample, slice: &mut EvictionSlice) {
+        if self.db.may_evict_drawn(sample.handle)
+            && self.db.table.deadline_ms(sample.handle) == Some(sample.deadline_ms)
+        {
+            self.db.has_changed = true;
+            let victim = self.take_drawn(sample.handle, slice);
+            self.remove(Queue::Small, &[victim]);
         }
+    }
 
-        let draw = |_| {
-            if eviction.policy.is_volatile() {
-                expiry.sample(rng.next_u64())
-            } else {
-                table.arena.sample(rng)
-            }
-        };
-        (0..DRAWN_MAX).filter_map(draw).find(|&handle| {
-            entry::queue(table.arena.cell(handle)) == queue
-                && !observers.is_paused_entry(table, handle)
-        })
+    /// Takes a victim from any place in its queue.
+    fn take_drawn(&mut self, handle: Handle, slice: &mut EvictionSlice) -> Taken {
+        let Db {
+            table, eviction, ..
+        } = &mut *self.db;
+        let bytes = table.footprint(handle);
+        eviction.remove(&mut table.arena, handle, bytes);
+        slice.count_victim(bytes);
+        Taken { handle, bytes }
     }
 
     /// Visits one block. Its heads become victims, unless S3-FIFO keeps them.

@@ -353,22 +353,15 @@ impl ExpiryIndex {
         (first_ms.max(self.earliest_ms) <= now_ms).then(|| set.iter())
     }
 
-    /// A random entry, roughly uniform over the range of expirations.
-    pub(crate) fn sample(&self, random: u64) -> Option<Handle> {
-        let (&(first_ms, _), _) = self.sets.iter().find(|(_, set)| !set.is_empty())?;
-        let first_ms = first_ms.max(self.earliest_ms);
-        let span_ms = self.last.0.saturating_sub(first_ms).max(1);
-        let from = (
-            first_ms + random % span_ms,
-            Handle::from_bits((random >> 32) as u32),
-        );
-        let mut around = self
-            .sets
-            .range(..=from)
-            .rev()
-            .chain(self.sets.range(from..));
-        let (_, set) = around.find(|(_, set)| !set.is_empty())?;
-        Some(set.get((random >> 40) as usize % set.len()))
+    /// The entry at a position in [`Self::handles`]. It takes a step for each set before it.
+    pub(crate) fn get(&self, mut at: usize) -> Option<Handle> {
+        for set in self.sets.values() {
+            if at < set.len() {
+                return Some(set.get(at));
+            }
+            at -= set.len();
+        }
+        None
     }
 
     fn bound_of(&self, key: Bound) -> Bound {

@@ -539,7 +539,7 @@ impl Keyspace {
             !in_burst
         };
         housekeeping |= !removals && is_worthwhile && guard.defrag_if_sparse();
-        self.reports.renew(shard, &guard);
+        self.reports.renew(shard, &mut guard);
         drop(guard);
         removals |= may_remove && self.reclaimer(shard).drain();
         match (removals || housekeeping && is_tight, housekeeping) {

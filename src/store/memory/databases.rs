@@ -14,7 +14,6 @@ use std::sync::atomic::Ordering;
 
 use crate::eviction::search::VictimSearch;
 use crate::keyspace::{Keyspace, OutOfMemory};
-use crate::shard_set::ShardSet;
 use larder_base::slot::Slot;
 
 impl Keyspace {
@@ -90,7 +89,7 @@ impl Keyspace {
         if self.compression.spares_keys() && sweep() {
             return Ok(());
         }
-        let mut search = VictimSearch::new(self, shard, ShardSet::of(shard), 0);
+        let mut search = VictimSearch::within(self, shard);
         for _ in 0..slices {
             let bytes = self.outgrown_bytes(shard);
             if bytes == 0 {

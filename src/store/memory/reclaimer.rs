@@ -191,12 +191,7 @@ impl<'a> Reclaimer<'a> {
                 Err(OutOfMemory)
             }
         };
-        let mut search = VictimSearch::new(
-            keyspace,
-            self.fuller_shard(),
-            keyspace.all_shards(),
-            signed(wanted_bytes),
-        );
+        let mut search = VictimSearch::new(keyspace, self.fuller_shard(), signed(wanted_bytes));
         let batch_bytes = (limit / BATCH_DIVISOR).min(SMALL_WRITE_BYTES as i64);
         let mut freed = 0;
         for _ in 0..slices {
