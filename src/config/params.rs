@@ -40,12 +40,11 @@ const DEFAULT_WORKERS_MAX: usize = 16;
 const WORKER_BYTES_MIN: u64 = 32 << 20;
 /// Shards per worker when `shards` is 0; enough to make lock contention rare.
 const SHARDS_PER_WORKER: usize = 8;
-/// Minimum memory per shard when `shards` is 0. With values of mixed sizes, each shard has about
-/// 400 KB of free cells.
+/// Minimum memory per shard when `shards` is 0. A smaller shard has too few entries of each size to
+/// fill slabs, and its mixed slabs take more memory and time.
 const SHARD_BYTES_MIN: u64 = 8 << 20;
 /// Minimum memory per shard with a single worker, which rarely waits for a lock and so needs few
-/// shards. Larger shards have fewer free cells: values of mixed sizes fill 95 % of this size, and
-/// 91 % of [`SHARD_BYTES_MIN`].
+/// shards.
 const SINGLE_WORKER_SHARD_BYTES_MIN: u64 = 32 << 20;
 
 macro_rules! parameters {
@@ -685,8 +684,7 @@ impl Config {
     /// Number of shards for the hash slots: a power of two, at most [`SHARDS_MAX`] or
     /// [`CLUSTER_HASH_SHARDS_MAX`].
     ///
-    /// By default each shard gets at least `SHARD_BYTES_MIN` of memory. Below some 4,000 entries, a
-    /// shard's eviction policy has up to 3 % more misses.
+    /// By default each shard gets at least `SHARD_BYTES_MIN` of memory.
     pub fn shard_count(&self) -> usize {
         let limit = if self.is_clustered() {
             CLUSTER_HASH_SHARDS_MAX

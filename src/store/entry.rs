@@ -46,7 +46,7 @@ const _: () = assert!(
     crate::memory::arena::class_bytes(crate::memory::arena::CLASS_COUNT - 1) == CELL_BYTES_MAX
 );
 const _: () = assert!(CELL_BYTES_MAX <= u16::MAX as usize);
-const _: () = assert!(HEADER_BYTES + size_of::<u64>() <= crate::memory::arena::class_bytes(0));
+const _: () = assert!(HEADER_BYTES + size_of::<u64>() <= crate::memory::arena::class_bytes(1));
 const _: () = assert!(ATTRIBUTES_BYTES_MAX < STALE_MARK as usize);
 
 /// Meaning of the bytes after the key.

@@ -310,10 +310,19 @@ fn overhead_per_entry_is_as_documented() {
 
 #[test]
 fn entries_of_mixed_sizes_fill_a_small_limit() {
-    const LIMIT_BYTES: usize = 16 << 20;
+    assert_mixed_sizes_fill(16 << 20, 1);
+}
+
+/// Each database has a table in each shard, and these hold only a few hundred entries.
+#[test]
+fn entries_of_mixed_sizes_fill_the_limit_in_many_databases() {
+    assert_mixed_sizes_fill(64 << 20, 16);
+}
+
+fn assert_mixed_sizes_fill(limit_bytes: usize, databases: usize) {
     // Key, header and index of an entry.
     const KEY_BYTES: usize = 28;
-    let limit = LIMIT_BYTES.to_string();
+    let limit = limit_bytes.to_string();
     // The share counts the bytes of the values as they were written, and leaves no room for the
     // buffers of a training.
     let server = Server::start(&[
@@ -332,8 +341,9 @@ fn entries_of_mixed_sizes_fill_a_small_limit() {
     wait_until("entries fill 88 % of maxmemory", || {
         const BATCH: usize = 100;
         // Free cells appear only after evictions, so the first round replaces all keys twice.
-        let end_bytes = (written_bytes + LIMIT_BYTES / 4).max(3 * LIMIT_BYTES);
+        let end_bytes = (written_bytes + limit_bytes / 4).max(3 * limit_bytes);
         while written_bytes < end_bytes {
+            client.check(&format!("SELECT {}", keys / BATCH % databases), "OK");
             for _ in 0..BATCH {
                 // Each doubling from 60 bytes to 15 KB is equally likely.
                 let length = (60.0 * (rng.below(8000) as f64 / 1000.0).exp2()) as usize;
@@ -346,11 +356,15 @@ fn entries_of_mixed_sizes_fill_a_small_limit() {
                 client.expect("OK");
             }
         }
+
         let mut held_bytes = 0;
-        for key in client.line("KEYS *").items() {
-            held_bytes += key.text()[..5].parse::<usize>().expect("a length") + KEY_BYTES;
+        for database in 0..databases {
+            client.check(&format!("SELECT {database}"), "OK");
+            for key in client.line("KEYS *").items() {
+                held_bytes += key.text()[..5].parse::<usize>().expect("a length") + KEY_BYTES;
+            }
         }
-        held_bytes * 100 >= LIMIT_BYTES * 88
+        held_bytes * 100 >= limit_bytes * 88
     });
 }
 

@@ -137,10 +137,11 @@ impl RankedQueue {
         let block = self.blocks[slab].least_index();
 
         let mut least = NO_RANK;
-        for (handle, cell) in arena.cells(slab, block * BLOCK_CELLS..(block + 1) * BLOCK_CELLS) {
+        let numbers = block * BLOCK_CELLS..(block + 1) * BLOCK_CELLS;
+        arena.visit_cells(slab, numbers, |handle, cell| {
             // A free cell is in no queue.
             if entry::queue(cell) != self.name {
-                continue;
+                return;
             }
             let rank = tick_of(cell, now);
             let verdict = if rank > bound {
@@ -153,7 +154,7 @@ impl RankedQueue {
                 Verdict::Postponed => least = least.min(LAST_RANK),
                 Verdict::Taken => {}
             }
-        }
+        });
 
         self.set_bound(slab, block, least);
     }

@@ -118,7 +118,7 @@ impl Bucket {
         if bytes > CELL_BYTES_MAX {
             return Err(ArenaFull);
         }
-        let cell = arena.allocate(bytes)?;
+        let cell = arena.allocate_bucket(bytes)?;
         owner.write(arena.cell_mut(cell));
         Ok(Self {
             handle: cell,

@@ -14,22 +14,34 @@
 //! here. Otherwise sizes up to 6 % apart share a class, because hundreds of half-empty slabs would
 //! cost more.
 //!
+//! Even so, each class costs about a page, and a server has an arena for each database in each
+//! shard. So a size gets slabs only once the arena has many entries of it. Until then, its entries
+//! lie in [mixed slabs](mixed_slab), which have no free memory, but copy more at each change.
+//!
 //! Invariants: a slab holds cells of one class, and `live` counts its used cells. Every slab with a
 //! free cell is in its class's `partial` list exactly once, except a retired slab, which is being
-//! emptied. A class's `free` counts the free cells of the slabs in that list. The first byte of a
-//! cell is 0 if and only if the cell is free (it contains the entry's kind bits).
+//! emptied. A class's `free` counts the free cells of the slabs in that list. A cell is free if and
+//! only if it has no bytes, or its first byte is 0 (that contains the entry's kind bits).
 
 use std::ops::Range;
 
+use super::mixed_slab;
+use super::size_class::size_class;
 use crate::cpu;
 use larder_base::rng::Rng;
 
 /// Size of the largest slab. Slabs of half this size cost a byte more for each entry of 1 KB, in
 /// their unusable ends.
 const SLAB_BYTES: usize = 512 * 1024;
-/// Size of the smallest slab. Smaller ones would only move the waste into the general allocator's
-/// pages.
+/// Size of the smallest slab for entries. Smaller ones would cost more in the eviction queues than
+/// they save.
 const SLAB_BYTES_MIN: usize = 4096;
+/// The same for the buckets of an index, which are in no queue, and never in a mixed slab.
+const BUCKET_SLAB_BYTES_MIN: usize = 512;
+/// From this number of entries on, a size takes less memory in slabs of its own.
+const FREQUENT_CELLS: usize = 128;
+/// Mixed slabs among which a new cell chooses.
+const MIXED_SLABS_TRIED: usize = 8;
 /// A slab with fewer cells, or below `LARGE_SLAB_BYTES`, grows until its unusable end is at most
 /// this share of it.
 const FEW_CELLS: usize = 8;
@@ -58,15 +70,22 @@ const COMMON_SHARE: usize = 16;
 const COMMON_BYTES: usize = 1024 * 1024;
 /// Classes for uncommon sizes in each doubling of the size.
 const COARSE_STEPS: usize = 16;
+const COARSE_COUNT: usize = coarse_number(CELL_BYTES_MAX) + 1;
+/// The class of the mixed slabs.
+const MIXED: usize = 0;
+/// The cell size of a mixed slab. No cell of this size lies within a slab, so an access finds out
+/// that the slab is mixed by the check of bounds that it makes anyway.
+const MIXED_CELL_BYTES: u16 = u16::MAX;
 const NO_CELL: u16 = u16::MAX;
 const NO_CLASS: u16 = u16::MAX;
 const NOT_PARTIAL: u32 = u32::MAX;
 
 const _: () = assert!(END_SHARE * CELL_BYTES_MAX <= SLAB_BYTES);
 const _: () = assert!(COARSE_STEPS >= SLACK_SHARE);
+const _: () = assert!(FREQUENT_CELLS <= u8::MAX as usize);
 const _: () = assert!(CLASS_COUNT == class_of(CELL_BYTES_MAX) + 1);
 
-pub(crate) const CLASS_COUNT: usize = 1425;
+pub(crate) const CLASS_COUNT: usize = 1426;
 
 /// The address of an arena cell: slab number and cell number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -104,33 +123,49 @@ impl Handle {
 /// The size class of an entry of `bytes` (at most [`CELL_BYTES_MAX`]).
 const fn class_of(bytes: usize) -> usize {
     if bytes <= CELL_BYTES_MIN {
-        0
+        1
     } else if bytes <= 512 {
-        bytes - CELL_BYTES_MIN
+        bytes - (CELL_BYTES_MIN - 1)
     } else if bytes <= 2048 {
-        496 + (bytes - 512).div_ceil(2)
+        497 + (bytes - 512).div_ceil(2)
     } else if bytes <= 4096 {
-        1264 + (bytes - 2048).div_ceil(16)
+        1265 + (bytes - 2048).div_ceil(16)
     } else if bytes <= 8192 {
-        1392 + (bytes - 4096).div_ceil(256)
+        1393 + (bytes - 4096).div_ceil(256)
     } else {
-        1408 + (bytes - 8192).div_ceil(512)
+        1409 + (bytes - 8192).div_ceil(512)
     }
 }
 
-/// The cell size of a class in bytes.
+/// The cell size of a class other than [`MIXED`], in bytes.
 pub(crate) const fn class_bytes(class: usize) -> usize {
-    if class <= 496 {
-        CELL_BYTES_MIN + class
-    } else if class <= 1264 {
-        512 + (class - 496) * 2
-    } else if class <= 1392 {
-        2048 + (class - 1264) * 16
-    } else if class <= 1408 {
-        4096 + (class - 1392) * 256
+    if class <= 497 {
+        (CELL_BYTES_MIN - 1) + class
+    } else if class <= 1265 {
+        512 + (class - 497) * 2
+    } else if class <= 1393 {
+        2048 + (class - 1265) * 16
+    } else if class <= 1409 {
+        4096 + (class - 1393) * 256
     } else {
-        8192 + (class - 1408) * 512
+        8192 + (class - 1409) * 512
     }
+}
+
+/// The distance between the coarse classes near `bytes`.
+const fn coarse_step(bytes: usize) -> usize {
+    (bytes.next_power_of_two() / 2).div_ceil(COARSE_STEPS)
+}
+
+/// The coarse class of an entry of `bytes`.
+const fn coarse_class(bytes: usize) -> usize {
+    class_of(bytes.next_multiple_of(coarse_step(bytes)))
+}
+
+/// The position of [`coarse_class`] among all coarse classes.
+const fn coarse_number(bytes: usize) -> usize {
+    let step = coarse_step(bytes);
+    step.ilog2() as usize * COARSE_STEPS + bytes.div_ceil(step) - CELL_BYTES_MIN
 }
 
 /// Whether an entry of `bytes` may use a cell of `cell_bytes` without too much waste.
@@ -146,13 +181,17 @@ fn larger_classes(class: usize, bytes: usize) -> impl Iterator<Item = usize> {
         .take_while(move |&class| is_good_fit(class_bytes(class), bytes))
 }
 
-/// A slab size near `bytes` that leaves a small unusable end. A small slab grows by whole pages. A
-/// large one shrinks to the best allocator class above half of `bytes`.
+/// A slab size near `bytes` that leaves a small unusable end. A small slab grows by the allocator's
+/// classes, or by whole pages. A large one shrinks to the best class above half of `bytes`.
 fn slab_bytes_for(cell_bytes: usize, mut bytes: usize) -> usize {
     if bytes < LARGE_SLAB_BYTES.max(FEW_CELLS * cell_bytes) {
         // One page holds four cells of 830 bytes, and a fifth of it would be lost.
         while bytes % cell_bytes > bytes / END_SHARE {
-            bytes += PAGE_BYTES;
+            bytes = if bytes < PAGE_BYTES {
+                size_class(bytes + 1)
+            } else {
+                bytes + PAGE_BYTES
+            };
         }
         return bytes;
     }
@@ -166,6 +205,11 @@ fn slab_bytes_for(cell_bytes: usize, mut bytes: usize) -> usize {
         .map(|steps| steps * step)
         .min_by_key(waste)
         .unwrap_or(bytes)
+}
+
+#[inline(always)]
+fn is_used(cell: &[u8]) -> bool {
+    cell.first().is_some_and(|&kind| kind != 0)
 }
 
 #[derive(Debug, Default)]
@@ -186,7 +230,55 @@ struct Slab {
 
 impl Slab {
     fn is_full(&self) -> bool {
-        self.free == NO_CELL && self.bump == self.cells
+        self.live == self.cells
+    }
+
+    fn is_mixed(&self) -> bool {
+        self.cell_bytes == MIXED_CELL_BYTES
+    }
+
+    /// The bytes of a cell. It has none if it was never used, or is free in a mixed slab.
+    #[inline(always)]
+    fn cell(&self, cell: usize) -> &[u8] {
+        let at = cell * usize::from(self.cell_bytes);
+        match self.data.get(at..at + usize::from(self.cell_bytes)) {
+            Some(bytes) => bytes,
+            None => self.mixed_cell(cell),
+        }
+    }
+
+    #[inline(always)]
+    fn cell_mut(&mut self, cell: usize) -> &mut [u8] {
+        let at = cell * usize::from(self.cell_bytes);
+        let end = at + usize::from(self.cell_bytes);
+        if end <= self.data.len() {
+            &mut self.data[at..end]
+        } else {
+            self.mixed_cell_mut(cell)
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn mixed_cell(&self, cell: usize) -> &[u8] {
+        &self.data[self.mixed_place(cell)]
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn mixed_cell_mut(&mut self, cell: usize) -> &mut [u8] {
+        let place = self.mixed_place(cell);
+        &mut self.data[place]
+    }
+
+    /// The place of a cell; empty if the slab is not mixed, as a stale handle may find it.
+    #[inline]
+    fn mixed_place(&self, cell: usize) -> Range<usize> {
+        if self.is_mixed() && self.is_allocated() {
+            mixed_slab::range(&self.data, cell)
+        } else {
+            0..0
+        }
     }
 
     fn has_freed_cell(&self) -> bool {
@@ -202,7 +294,12 @@ impl Slab {
     }
 
     fn touched_bytes(&self) -> usize {
-        (self.bump as usize * self.cell_bytes as usize).next_multiple_of(PAGE_BYTES)
+        if self.is_mixed() {
+            // There is a mixed slab for every few entries, so its record matters.
+            return self.data.capacity() + size_of::<Self>();
+        }
+        let pages = self.data.len().next_multiple_of(PAGE_BYTES);
+        pages.min(self.data.capacity())
     }
 }
 
@@ -212,7 +309,7 @@ struct Class {
     partial: Vec<u32>,
     /// Free cells of the slabs in `partial`.
     free: usize,
-    /// Total size of the class's slabs.
+    /// Total size of the class's slabs; 0 for [`MIXED`].
     bytes: usize,
 }
 
@@ -220,7 +317,7 @@ struct Class {
 /// thousand entries.
 #[derive(Debug, Default)]
 struct Classes {
-    /// Position in `used` for each class, or [`NO_CLASS`]; empty before the first slab.
+    /// Position in `used` for each class, or [`NO_CLASS`]. It ends with the last used class.
     index_by_class: Vec<u16>,
     used: Vec<Class>,
 }
@@ -229,6 +326,11 @@ impl Classes {
     #[inline]
     fn get(&self, class: usize) -> Option<&Class> {
         self.used.get(*self.index_by_class.get(class)? as usize)
+    }
+
+    /// Total size of the slabs of a class.
+    fn bytes(&self, class: usize) -> usize {
+        self.get(class).map_or(0, |class| class.bytes)
     }
 
     /// A size class, created on first use.
@@ -243,7 +345,9 @@ impl Classes {
 
     #[cold]
     fn add(&mut self, class: usize) -> u16 {
-        self.index_by_class.resize(CLASS_COUNT, NO_CLASS);
+        if self.index_by_class.len() <= class {
+            self.index_by_class.resize(class + 1, NO_CLASS);
+        }
         self.index_by_class[class] = self.used.len() as u16;
         self.used.push(Class::default());
         self.index_by_class[class]
@@ -257,6 +361,10 @@ pub struct Arena {
     /// Numbers of released slabs.
     vacant: Vec<u32>,
     classes: Classes,
+    /// The cells in mixed slabs, by their [`coarse_number`]; empty before the first.
+    mixed_cells: Vec<u8>,
+    /// Position among the mixed slabs at which the next choice begins.
+    mixed_turn: usize,
     touched_bytes: usize,
     live_bytes: usize,
     live_count: usize,
@@ -272,7 +380,7 @@ impl Arena {
         self.touched_bytes
     }
 
-    /// Total size of the used cells.
+    /// The part of [`Self::touched_bytes`] that is not free: used cells, and all of mixed slabs.
     pub(crate) fn live_bytes(&self) -> usize {
         self.live_bytes
     }
@@ -301,8 +409,25 @@ impl Arena {
         debug_assert!(bytes <= CELL_BYTES_MAX, "a larger value is an object");
         let number = match self.slab_for(bytes) {
             Some(number) => number,
-            None => self.add_slab(self.class_to_fill(bytes))?,
+            None if self.is_rare(bytes) => return self.allocate_mixed(bytes.max(CELL_BYTES_MIN)),
+            None => self.add_slab(self.class_to_fill(bytes), SLAB_BYTES_MIN)?,
         };
+        Ok(self.take_cell(number, bytes))
+    }
+
+    /// As [`Self::allocate`], for a bucket of an index. Buckets have few sizes and change them
+    /// often, and a mixed slab would cost each look-up another cache miss.
+    pub(crate) fn allocate_bucket(&mut self, bytes: usize) -> Result<Handle, ArenaFull> {
+        let number = match self.slab_for(bytes) {
+            Some(number) => number,
+            None => self.add_slab(self.class_to_fill(bytes), BUCKET_SLAB_BYTES_MIN)?,
+        };
+        Ok(self.take_cell(number, bytes))
+    }
+
+    /// Takes a free cell of a slab that is not mixed.
+    #[inline(always)]
+    fn take_cell(&mut self, number: u32, bytes: usize) -> Handle {
         let slab = &mut self.slabs[number as usize];
         let cell_bytes = slab.cell_bytes as usize;
         debug_assert!(!slab.is_full() && bytes <= cell_bytes);
@@ -321,28 +446,76 @@ impl Arena {
             self.touched_bytes += slab.touched_bytes() - before;
             cell
         };
-        slab.live += 1;
-        let full = slab.is_full();
-        let class = slab.class as usize;
         self.live_bytes += cell_bytes;
+        self.count_taken_cell(number);
+        Handle::new(number, cell)
+    }
+
+    /// Whether the arena has too few entries of about `bytes` to give them another slab.
+    fn is_rare(&self, bytes: usize) -> bool {
+        let bytes = bytes.max(CELL_BYTES_MIN);
+        let mixed = self.mixed_cells.get(coarse_number(bytes)).copied();
+        let held = |class| self.classes.bytes(class);
+        let slab_bytes = held(class_of(bytes)).max(held(coarse_class(bytes)));
+        usize::from(mixed.unwrap_or(0)) + slab_bytes / bytes < FREQUENT_CELLS
+    }
+
+    /// Allocates a cell in the mixed slab that suits it best among a few, or else in a new one.
+    #[inline(never)]
+    fn allocate_mixed(&mut self, bytes: usize) -> Result<Handle, ArenaFull> {
+        let partial = &self.classes.get_mut(MIXED).partial;
+        self.mixed_turn = (self.mixed_turn + MIXED_SLABS_TRIED) % partial.len().max(1);
+        let (earlier, later) = partial.split_at(self.mixed_turn);
+        let best = (later.iter().chain(earlier).take(MIXED_SLABS_TRIED))
+            .filter_map(|&number| {
+                let fit = mixed_slab::fit(&self.slabs[number as usize].data, bytes)?;
+                Some((fit, number))
+            })
+            .min();
+        let number = match best {
+            Some((_, number)) => number,
+            None => self.add_mixed_slab()?,
+        };
+
+        let cell = self.edit_mixed(number, |data| mixed_slab::add(data, bytes));
+        self.mixed_cells.resize(COARSE_COUNT, 0);
+        self.mixed_cells[coarse_number(bytes)] += 1;
+        self.count_taken_cell(number);
+        Ok(Handle::new(number, cell as u16))
+    }
+
+    /// Changes the data of a mixed slab, and counts the change of its memory.
+    fn edit_mixed(&mut self, number: u32, edit: impl FnOnce(&mut Vec<u8>) -> usize) -> usize {
+        let slab = &mut self.slabs[number as usize];
+        let before = slab.touched_bytes();
+        let result = edit(&mut slab.data);
+
+        let after = slab.touched_bytes();
+        self.touched_bytes = self.touched_bytes + after - before;
+        self.live_bytes = self.live_bytes + after - before;
+        result
+    }
+
+    #[inline(always)]
+    fn count_taken_cell(&mut self, number: u32) {
+        let slab = &mut self.slabs[number as usize];
+        slab.live += 1;
+        let is_full = slab.is_full();
         self.live_count += 1;
-        self.classes.get_mut(class).free -= 1;
-        if full {
+        self.classes.get_mut(slab.class as usize).free -= 1;
+        if is_full {
             self.leave_partial(number);
         }
-        Ok(Handle::new(number, cell))
     }
 
     /// The class whose untouched memory an entry of `bytes` may use: its own if the size is common,
     /// else a coarser one.
     fn class_to_fill(&self, bytes: usize) -> usize {
         let own = class_of(bytes);
-        let step = (bytes.next_power_of_two() / 2 / COARSE_STEPS).max(1);
-        let coarse = class_of(bytes.next_multiple_of(step));
-        let held = |class: usize| self.classes.get(class).map_or(0, |class| class.bytes);
+        let coarse = coarse_class(bytes.max(CELL_BYTES_MIN));
         // The coarse class counts, too, because a size lives there until it is common.
-        let common =
-            held(own).max(held(coarse)) >= COMMON_BYTES.min(self.touched_bytes / COMMON_SHARE);
+        let held = self.classes.bytes(own).max(self.classes.bytes(coarse));
+        let common = held >= COMMON_BYTES.min(self.touched_bytes / COMMON_SHARE);
         if common { own } else { coarse }
     }
 
@@ -371,17 +544,21 @@ impl Arena {
     pub(crate) fn free(&mut self, handle: Handle) -> bool {
         let number = handle.slab() as u32;
         let slab = &mut self.slabs[handle.slab()];
-        let cell_bytes = slab.cell_bytes as usize;
         let was_full = slab.is_full();
-        let at = handle.cell() * cell_bytes;
-        let [low, high] = slab.free.to_le_bytes();
-        debug_assert_ne!(slab.data[at], 0, "the cell is free already");
-        slab.data[at] = 0;
-        slab.data[at + 1] = low;
-        slab.data[at + 2] = high;
-        slab.free = handle.cell() as u16;
+        if slab.is_mixed() {
+            self.free_mixed(handle);
+        } else {
+            let cell_bytes = slab.cell_bytes as usize;
+            let at = handle.cell() * cell_bytes;
+            let [low, high] = slab.free.to_le_bytes();
+            debug_assert_ne!(slab.data[at], 0, "the cell is free already");
+            slab.data[at..at + 3].copy_from_slice(&[0, low, high]);
+            slab.free = handle.cell() as u16;
+            self.live_bytes -= cell_bytes;
+        }
+
+        let slab = &mut self.slabs[handle.slab()];
         slab.live -= 1;
-        self.live_bytes -= cell_bytes;
         self.live_count -= 1;
         let empty = slab.live == 0;
         let listed = slab.partial_index != NOT_PARTIAL;
@@ -399,40 +576,36 @@ impl Arena {
         empty
     }
 
+    #[inline(never)]
+    fn free_mixed(&mut self, handle: Handle) {
+        let number = handle.slab() as u32;
+        let bytes = self.edit_mixed(number, |data| mixed_slab::remove(data, handle.cell()));
+        self.mixed_cells[coarse_number(bytes)] -= 1;
+    }
+
     /// The bytes of a used cell.
     #[inline]
     pub fn cell(&self, handle: Handle) -> &[u8] {
-        let slab = &self.slabs[handle.slab()];
-        let cell_bytes = slab.cell_bytes as usize;
-        let at = handle.cell() * cell_bytes;
-        &slab.data[at..at + cell_bytes]
+        self.slabs[handle.slab()].cell(handle.cell())
     }
 
     /// The bytes of a cell whose handle may be stale. The cell may hold another entry by now;
     /// `None` if it is free.
     #[inline]
     pub fn peek(&self, handle: Handle) -> Option<&[u8]> {
-        let slab = self.slabs.get(handle.slab())?;
-        let cell_bytes = slab.cell_bytes as usize;
-        let at = handle.cell() * cell_bytes;
-        slab.data
-            .get(at..at + cell_bytes)
-            .filter(|cell| cell[0] != 0)
+        let cell = self.slabs.get(handle.slab())?.cell(handle.cell());
+        is_used(cell).then_some(cell)
     }
 
     /// As [`Arena::peek`], for writing.
     #[inline(always)]
     pub(crate) fn peek_mut(&mut self, handle: Handle) -> Option<&mut [u8]> {
-        let slab = self.slabs.get_mut(handle.slab())?;
-        let cell_bytes = slab.cell_bytes as usize;
-        let at = handle.cell() * cell_bytes;
-        slab.data
-            .get_mut(at..at + cell_bytes)
-            .filter(|cell| cell[0] != 0)
+        let cell = self.slabs.get_mut(handle.slab())?.cell_mut(handle.cell());
+        is_used(cell).then_some(cell)
     }
 
     /// Prefetches the start of a cell whose handle may be stale. Unlike [`Arena::peek`], it does
-    /// not wait for the cell.
+    /// not wait for the cell. In a mixed slab, it would have to wait for the cell's place.
     #[inline]
     pub fn prefetch(&self, handle: Handle) {
         let start = |slab: &Slab| handle.cell() * slab.cell_bytes as usize;
@@ -448,10 +621,7 @@ impl Arena {
     /// The bytes of a used cell, for writing.
     #[inline]
     pub(crate) fn cell_mut(&mut self, handle: Handle) -> &mut [u8] {
-        let slab = &mut self.slabs[handle.slab()];
-        let cell_bytes = slab.cell_bytes as usize;
-        let at = handle.cell() * cell_bytes;
-        &mut slab.data[at..at + cell_bytes]
+        self.slabs[handle.slab()].cell_mut(handle.cell())
     }
 
     /// Upper bound of the slab numbers.
@@ -490,6 +660,9 @@ impl Arena {
 
     fn can_be_emptied(&self, slab: &Slab) -> bool {
         let class = slab.class as usize;
+        if class == MIXED {
+            return false;
+        }
         let live = slab.live as usize;
         // Half of the touched memory is free, so new slabs, which are small, would suffice.
         let sparse = live * 2 < slab.bump as usize;
@@ -555,13 +728,8 @@ impl Arena {
     /// The used cells of `slab` from cell number `from` on, ascending.
     pub(crate) fn used_cells(&self, slab: usize, from: usize) -> impl Iterator<Item = Handle> + '_ {
         let own = &self.slabs[slab];
-        let cell_bytes = own.cell_bytes as usize;
         (from..own.bump as usize)
-            .filter(move |cell| {
-                own.data
-                    .get(cell * cell_bytes)
-                    .is_some_and(|&kind| kind != 0)
-            })
+            .filter(move |&cell| is_used(own.cell(cell)))
             .map(move |cell| Handle::new(slab as u32, cell as u16))
     }
 
@@ -570,15 +738,20 @@ impl Arena {
         self.slabs[slab].cells.into()
     }
 
-    /// The cells of `slab` with these numbers, used or free, as far as they were ever used. They
-    /// are prefetched together.
+    /// Shows the cells of `slab` with these numbers to `visit`, as far as they have bytes. Free ones
+    /// may be among them. They are prefetched together.
     #[inline]
-    pub(crate) fn cells(
+    pub(crate) fn visit_cells(
         &self,
         slab: usize,
         numbers: Range<usize>,
-    ) -> impl Iterator<Item = (Handle, &[u8])> {
+        mut visit: impl FnMut(Handle, &[u8]),
+    ) {
         let own = &self.slabs[slab];
+        if own.is_mixed() {
+            return self.visit_mixed_cells(slab, numbers, &mut visit);
+        }
+
         // This lets the compiler drop the bounds checks within a header.
         let cell_bytes = usize::from(own.cell_bytes).max(CELL_BYTES_MIN);
         let end = own.data.len().min(numbers.end * cell_bytes);
@@ -586,20 +759,40 @@ impl Arena {
         for cell in cells.clone() {
             cpu::prefetch_start(&cell[0]);
         }
-        numbers
-            .map(move |number| Handle::new(slab as u32, number as u16))
-            .zip(cells)
+        for (number, cell) in numbers.zip(cells) {
+            visit(Handle::new(slab as u32, number as u16), cell);
+        }
     }
 
-    fn add_slab(&mut self, class: usize) -> Result<u32, ArenaFull> {
+    #[inline]
+    fn visit_mixed_cells(
+        &self,
+        slab: usize,
+        numbers: Range<usize>,
+        visit: &mut impl FnMut(Handle, &[u8]),
+    ) {
+        let data = &self.slabs[slab].data;
+        let cells = numbers
+            .map(|number| (number, &data[mixed_slab::range(data, number)]))
+            .filter(|(_, cell)| !cell.is_empty());
+        for (_, cell) in cells.clone() {
+            cpu::prefetch_start(&cell[0]);
+        }
+        for (number, cell) in cells {
+            visit(Handle::new(slab as u32, number as u16), cell);
+        }
+    }
+
+    /// Adds a slab of at least `bytes_min` to a class other than [`MIXED`].
+    fn add_slab(&mut self, class: usize, bytes_min: usize) -> Result<u32, ArenaFull> {
         let cell_bytes = class_bytes(class);
-        let held = self.classes.get(class).map_or(0, |class| class.bytes);
+        let held = self.classes.bytes(class);
         let share = (held / CLASS_SHARE).min(LARGE_SLAB_BYTES.max(held / LARGE_SLAB_SHARE));
         // A handle has only `CELL_BITS` for the number of a cell.
         let most = SLAB_BYTES.min(cell_bytes << CELL_BITS);
-        let slab_bytes =
-            slab_bytes_for(cell_bytes, most.min(1 << share.max(SLAB_BYTES_MIN).ilog2()));
-        let slab = Slab {
+        let slab_bytes = slab_bytes_for(cell_bytes, most.min(1 << share.max(bytes_min).ilog2()));
+
+        let number = self.insert_slab(Slab {
             data: Vec::with_capacity(slab_bytes),
             cell_bytes: cell_bytes as u16,
             class: class as u16,
@@ -608,7 +801,31 @@ impl Arena {
             bump: 0,
             free: NO_CELL,
             partial_index: NOT_PARTIAL,
-        };
+        })?;
+        self.classes.get_mut(class).bytes += slab_bytes;
+        Ok(number)
+    }
+
+    fn add_mixed_slab(&mut self) -> Result<u32, ArenaFull> {
+        let number = self.insert_slab(Slab {
+            data: mixed_slab::empty(),
+            cell_bytes: MIXED_CELL_BYTES,
+            class: MIXED as u16,
+            cells: mixed_slab::CELLS as u16,
+            live: 0,
+            bump: mixed_slab::CELLS as u16,
+            free: NO_CELL,
+            partial_index: NOT_PARTIAL,
+        })?;
+
+        let bytes = self.slabs[number as usize].touched_bytes();
+        self.touched_bytes += bytes;
+        self.live_bytes += bytes;
+        Ok(number)
+    }
+
+    /// Gives a new slab its number, and lists it in its class.
+    fn insert_slab(&mut self, slab: Slab) -> Result<u32, ArenaFull> {
         let number = match self.vacant.pop() {
             Some(number) => {
                 self.slabs[number as usize] = slab;
@@ -620,7 +837,6 @@ impl Arena {
             }
             None => return Err(ArenaFull),
         };
-        self.classes.get_mut(class).bytes += slab_bytes;
         self.enter_partial(number);
         Ok(number)
     }
@@ -631,7 +847,11 @@ impl Arena {
         }
         let slab = &mut self.slabs[number as usize];
         self.touched_bytes -= slab.touched_bytes();
-        self.classes.get_mut(slab.class as usize).bytes -= slab.data.capacity();
+        if slab.is_mixed() {
+            self.live_bytes -= slab.touched_bytes();
+        } else {
+            self.classes.get_mut(slab.class as usize).bytes -= slab.data.capacity();
+        }
         slab.data = Vec::new();
         slab.bump = 0;
         slab.free = NO_CELL;
@@ -663,6 +883,7 @@ impl Arena {
         let mut live = 0;
         let mut live_bytes = 0;
         let mut touched = 0;
+        let mut mixed_cells = vec![0; self.mixed_cells.len()];
         for (number, slab) in self
             .slabs
             .iter()
@@ -677,13 +898,22 @@ impl Arena {
             );
             assert!(slab.data.capacity() <= SLAB_BYTES && slab.bump <= slab.cells);
             live += used;
-            live_bytes += used * slab.cell_bytes as usize;
+            if slab.is_mixed() {
+                assert_eq!(slab.data.capacity(), size_class(slab.data.len()));
+                for handle in self.used_cells(number, 0) {
+                    mixed_cells[coarse_number(self.cell(handle).len())] += 1;
+                }
+                live_bytes += slab.touched_bytes();
+            } else {
+                live_bytes += used * slab.cell_bytes as usize;
+            }
             touched += slab.touched_bytes();
         }
         assert_eq!(
             (live, live_bytes, touched),
             (self.live_count, self.live_bytes, self.touched_bytes)
         );
+        assert_eq!(mixed_cells, self.mixed_cells);
         for (number, class) in
             (0..CLASS_COUNT).filter_map(|number| Some((number, self.classes.get(number)?)))
         {
@@ -697,7 +927,7 @@ impl Arena {
                 free += slab.free_cells();
             }
             assert_eq!(free, class.free);
-            let own = |slab: &&Slab| slab.class as usize == number && slab.is_allocated();
+            let own = |slab: &&Slab| slab.class as usize == number && !slab.is_mixed();
             let bytes: usize = self
                 .slabs
                 .iter()
@@ -712,7 +942,7 @@ impl Arena {
 #[cfg(test)]
 mod tests {
     use super::{
-        Arena, CELL_BYTES_MAX, CLASS_COUNT, SLAB_BYTES, class_bytes, class_of, is_good_fit,
+        Arena, CELL_BYTES_MAX, CLASS_COUNT, MIXED, SLAB_BYTES, class_bytes, class_of, is_good_fit,
     };
     use larder_base::rng::Rng;
 
@@ -720,7 +950,7 @@ mod tests {
     fn size_classes_cover_every_size_with_little_waste() {
         for bytes in 1..=CELL_BYTES_MAX {
             let class = class_of(bytes);
-            assert!(class < CLASS_COUNT);
+            assert!(class != MIXED && class < CLASS_COUNT);
             let slack = class_bytes(class) - bytes;
             let share = if bytes > 4096 { 16 } else { 128 };
             assert!(
@@ -728,10 +958,34 @@ mod tests {
                 "{bytes} wastes {slack}"
             );
             assert!(
-                class == 0 || class_bytes(class - 1) < bytes,
+                class == 1 || class_bytes(class - 1) < bytes,
                 "{bytes} would fit a smaller class"
             );
         }
+    }
+
+    /// A server has hundreds of such arenas if it has many shards and databases.
+    #[test]
+    fn few_entries_of_many_sizes_take_little_more_than_their_bytes() {
+        let mut arena = Arena::default();
+        let mut rng = Rng::seeded(7);
+        let mut held = Vec::new();
+        for _ in 0..10_000 {
+            let most = 64 << rng.below(8);
+            let bytes = 16 + rng.below(most) as usize;
+            let handle = arena.allocate(bytes).unwrap();
+            arena.cell_mut(handle).fill(1);
+            held.push((handle, bytes));
+            if held.len() > 400 {
+                let (handle, _) = held.swap_remove(rng.below(400) as usize);
+                arena.free(handle);
+            }
+        }
+
+        arena.validate(None);
+        let bytes: usize = held.iter().map(|(_, bytes)| bytes).sum();
+        let touched = arena.touched_bytes();
+        assert!(touched < bytes + bytes / 16, "{touched} for {bytes}");
     }
 
     #[test]

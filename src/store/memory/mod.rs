@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! arena          slab allocator for entries and index buckets
+//! mixed_slab     its slabs for entries of rare sizes
 //! object         values outside their entry's cell
 //! relocation     moves objects out of the general allocator's sparse slabs
 //! size_class     the general allocator's size classes
@@ -17,6 +18,7 @@ pub mod arena;
 mod databases;
 pub(super) mod defrag;
 pub mod ledger;
+mod mixed_slab;
 pub(crate) mod object;
 pub mod reclaimer;
 pub mod relocation;
