@@ -94,7 +94,7 @@ async fn report(hub: &Hub) {
         }
         if known_status == RUNNING {
             hub.shutdown_signal
-                .wait_requested(ShutdownMode::Graceful)
+                .wait_requested(ShutdownMode::Saving)
                 .await;
         } else {
             sleep(REPORT_PERIOD).await;

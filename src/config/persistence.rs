@@ -115,6 +115,8 @@ pub struct SnapshotPaths {
     pub restart: PathBuf,
     /// The RDB file after a restart file has taken its place. No start loads it.
     pub outdated: PathBuf,
+    /// An empty file, locked by the single server that may save the others.
+    pub lock: PathBuf,
 }
 
 impl Config {
@@ -127,6 +129,7 @@ impl Config {
         Some(SnapshotPaths {
             restart: with_suffix(&rdb, ".restart"),
             outdated: with_suffix(&rdb, ".outdated"),
+            lock: with_suffix(&rdb, ".lock"),
             rdb,
         })
     }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
+use crate::dir_lock;
 use crate::save::{Recipient, SaveOptions, write_snapshot};
 use larder_base::file::{create, remove, sync_directory_of, with_suffix};
 use larder_base::os::{OS, OperatingSystem};
@@ -17,7 +18,7 @@ use larder_base::text::human_memory;
 use larder_config::Config;
 use larder_config::persistence::SnapshotPaths;
 use larder_hub::Hub;
-use larder_hub::mailboxes::persistence::SavePace;
+use larder_hub::mailboxes::persistence::{Restriction, SavePace};
 
 /// Bytes after which a background snapshot syncs its file and drops it from the page cache. Dirty
 /// pages count towards a container's memory.
@@ -27,6 +28,8 @@ const SYNC_BYTES: usize = 16 << 20;
 const FULL_SPEED_SYNC_BYTES: usize = 512 << 20;
 /// Attempts of a snapshot that FLUSHDB, SWAPDB or the first TTL of a hash field interrupts.
 const ATTEMPTS: usize = 3;
+/// The kind of error with which `progress` cancels a snapshot. That does not count as an attempt.
+pub(crate) const CANCELLED: io::ErrorKind = io::ErrorKind::ConnectionAborted;
 
 /// A file that replaces another when it is complete. Dropping it before removes it.
 #[derive(Debug)]
@@ -61,8 +64,14 @@ impl ReplacingFile {
     ///
     /// # Errors
     /// Those of the file system.
-    pub fn commit(mut self) -> io::Result<()> {
+    pub fn commit(self) -> io::Result<()> {
+        self.commit_if(|| Ok(()))
+    }
+
+    /// As [`Self::commit`], with a last check after the sync, which may take long.
+    fn commit_if(mut self, check: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         self.file.sync_all()?;
+        check()?;
         if let Some(temporary) = &self.temporary {
             fs::rename(temporary, &self.path)?;
         }
@@ -136,7 +145,7 @@ fn outdate_rdb_file(paths: &SnapshotPaths) -> io::Result<()> {
 }
 
 /// Saves the RDB file or the restart file in `dir`, if there is one, and reports it in the status
-/// and the log.
+/// and the log. A cancelled snapshot is no error, and its request stays in the status.
 ///
 /// # Errors
 /// One line for the operator. The last snapshot is unchanged.
@@ -155,18 +164,20 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
     let total_keys = (0..hub.config.load().databases as usize)
         .map(|db| hub.keyspace.entries(db) as u64)
         .sum();
-    {
+    let flushes = {
         let save = &mut hub.persistence.status().save;
         save.total_keys = total_keys;
-        save.is_flushed = false;
-    }
+        save.flushes
+    };
 
-    // So `dir` never needs room for three snapshots. A file that stays does no other harm.
-    let _ = remove(&paths.outdated);
     let attempt = || {
+        dir_lock::claim(hub)?;
+        // So `dir` never needs room for three snapshots. A file that stays does no other harm.
+        let _ = remove(&paths.outdated);
         let mut file = ReplacingFile::create(path, options.pace)?;
         let saved = write_snapshot(hub, &mut file, recipient, options)?;
-        file.commit()?;
+        // Another server may have started in the meantime.
+        file.commit_if(|| dir_lock::claim(hub))?;
         if recipient == Recipient::Successor {
             outdate_rdb_file(&paths)?;
         } else if !hub.cluster.is_enabled() || options.node.is_some() {
@@ -190,6 +201,7 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
                 .map_err(|_| error)
                 .and_then(|()| attempt())
         }
+        Err(error) if error.kind() == CANCELLED => return Ok(()),
         result => result,
     };
     let ended_at = hub.clock.unix_time();
@@ -204,7 +216,12 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
         );
     }
     let save = &mut hub.persistence.status().save;
-    save.running = None;
+    // A FLUSHALL during this snapshot waits for the next one.
+    let is_outdated = save.flushes > flushes && !hub.persistence.has(Restriction::Loading);
+    save.running = save
+        .running
+        .filter(|(_, pace)| is_outdated && *pace == SavePace::Full);
+    save.attempted_flushes = flushes;
     save.last_attempt = Some((started_at, ended_at));
     save.error = result.as_ref().err().map(|error| format!("{error:#}"));
     save.failures += u64::from(result.is_err());

@@ -11,10 +11,11 @@ use std::time::Duration;
 use anyhow::Context;
 use tracing::error;
 
-use crate::file;
+use crate::file::{self, CANCELLED};
 use crate::redis::follow::local;
 use crate::redis::serve;
 use crate::save::{Recipient, SaveOptions};
+use crate::stop;
 use larder_base::clock::UnixTime;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{PrimaryLink, Restriction, SavePace};
@@ -39,6 +40,9 @@ struct Jobs {
     hub: Arc<Hub>,
     is_stopping: Arc<AtomicBool>,
     save: Option<JoinHandle<()>>,
+    /// The thread in `save` has work left. It clears this before its end, so that the next snapshot
+    /// need not wait for [`THREAD_CHECK`].
+    is_saving: Arc<AtomicBool>,
     replication: Option<(JoinHandle<()>, Arc<PrimaryLink>)>,
     senders: Vec<JoinHandle<()>>,
 }
@@ -52,6 +56,7 @@ impl JobRunner {
             hub: Arc::clone(hub),
             is_stopping: Arc::clone(&is_stopping),
             save: None,
+            is_saving: Arc::default(),
             replication: None,
             senders: Vec::new(),
         };
@@ -84,6 +89,33 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Option<JoinHandle<
             error!("cannot start a thread: {error}");
             None
         }
+    }
+}
+
+/// Saves the RDB file of a running server. A snapshot in the background gives way to one for which
+/// a FLUSHALL or a shutdown waits.
+fn save(hub: &Hub, pace: SavePace, is_stopping: &AtomicBool) {
+    let progress = |keys| {
+        // A snapshot of a primary that is half loaded must not replace a complete one.
+        if is_stopping.load(Ordering::Acquire) || hub.persistence.has(Restriction::Loading) {
+            return Err(io::Error::other("the server is stopping or loading"));
+        }
+        let save = &mut hub.persistence.status().save;
+        save.saved_keys = keys;
+        let is_awaited =
+            matches!(save.running, Some((_, SavePace::Full))) || hub.shutdown_signal.is_saving();
+        if pace == SavePace::Background && is_awaited {
+            return Err(CANCELLED.into());
+        }
+        Ok(())
+    };
+    let options = SaveOptions {
+        pace,
+        node: None,
+        progress: &progress,
+    };
+    if let Err(reason) = file::save(hub, Recipient::Anyone, options) {
+        error!("{reason:#}");
     }
 }
 
@@ -122,74 +154,66 @@ impl Jobs {
         self.save.is_some() || !primary.is_none_or(is_started)
     }
 
-    /// Whether the conditions of `save` ask for a snapshot. After FLUSHALL they do at once, so that
-    /// a crash does not bring the keys back.
+    /// Whether a FLUSHALL or the conditions of `save` ask for a snapshot.
     fn needs_snapshot(&self, now: UnixTime) -> bool {
-        let config = self.hub.config.load();
+        if self.hub.persistence.has(Restriction::Loading) {
+            return false;
+        }
         let save = self.hub.persistence.status().save.clone();
         let is_resting = save.error.is_some()
             && save
                 .last_attempt
                 .is_some_and(|(_, ended_at)| now < ended_at + RETRY);
-        if config.save.0.is_empty() || is_resting || self.hub.persistence.has(Restriction::Loading)
-        {
-            return false;
-        }
         let seconds = now
             .since(save.succeeded_at.max(self.hub.process.started_at))
             .as_secs();
-        save.is_flushed
-            || config.save.is_reached(
-                seconds,
-                self.hub.stats.changes().saturating_sub(save.saved_changes),
-            )
+        let changes = self.hub.stats.changes().saturating_sub(save.saved_changes);
+
+        save.flushes > save.attempted_flushes
+            || !is_resting && self.hub.config.load().save.is_reached(seconds, changes)
     }
 
     fn start_save(&mut self) {
         if self.hub.config.load().dir.is_empty() {
             return;
         }
-        let now = self.hub.clock.unix_time();
-        if self
+        let is_running = self
             .save
             .as_ref()
-            .is_some_and(|thread| !thread.is_finished())
-        {
+            .is_some_and(|thread| !thread.is_finished());
+        if is_running && self.is_saving.load(Ordering::Acquire) {
             return;
         }
         self.save = None;
         // CONFIG SET may have turned `save` off since the start.
         self.hub.retire_restart_file();
-        if self.needs_snapshot(now) {
-            self.hub.persistence.request_save(SavePace::Background, now);
+
+        let now = self.hub.clock.unix_time();
+        let is_final = self.hub.shutdown_signal.is_saving();
+        if is_final {
+            self.hub.persistence.status().save.running = Some((now, SavePace::Full));
+        } else if self.needs_snapshot(now) {
+            // One that a client has requested serves as well.
+            let _ = self.hub.persistence.request_save(SavePace::Background, now);
         }
         let Some((_, pace)) = self.hub.persistence.status().save.running else {
             return;
         };
+
         let hub = Arc::clone(&self.hub);
         let is_stopping = Arc::clone(&self.is_stopping);
+        let is_saving = Arc::clone(&self.is_saving);
+        is_saving.store(true, Ordering::Release);
         self.save = spawn("larder-save", move || {
-            let progress = |keys| {
-                hub.persistence.status().save.saved_keys = keys;
-                // A snapshot of a primary that is half loaded must not replace a complete one.
-                let must_end = is_stopping.load(Ordering::Acquire)
-                    || hub.persistence.has(Restriction::Loading);
-                if must_end {
-                    Err(io::Error::other("the server is stopping or loading"))
-                } else {
-                    Ok(())
-                }
-            };
-            let saved = file::save(
-                &hub,
-                Recipient::Anyone,
-                SaveOptions {
-                    pace,
-                    node: None,
-                    progress: &progress,
-                },
-            );
-            saved.unwrap_or_else(|reason| error!("{reason:#}"));
+            if is_final {
+                stop::save_first(&hub);
+            } else {
+                save(&hub, pace, &is_stopping);
+            }
+            is_saving.store(false, Ordering::Release);
+            hub.persistence.notify();
+            // These are the clients of SAVE, FLUSHALL and SHUTDOWN.
+            hub.cluster.wake_waiting_clients();
         });
     }
 

@@ -8,17 +8,21 @@
 //! jobs     starts snapshots and replication with Redis when they are requested
 //!
 //! redis/   follows a Redis as its replica, and serves a Redis as its primary
+//! stop     saves the RDB file before a shutdown, which a failure aborts
 //!
 //! file     replaces the snapshot in `dir` without ever harming the last one
 //! load     loads a snapshot on all cores
 //!
 //! save     walks the keys into an RDB file or stream, at a bounded rate
+//! dir_lock tells which of several servers may save in `dir`
 //! ```
 #![warn(unreachable_pub)]
 
+pub mod dir_lock;
 pub mod file;
 pub mod jobs;
 mod load;
 pub mod redis;
 pub mod restart;
 pub mod save;
+mod stop;

@@ -17,12 +17,12 @@ use crate::file::{self, ReplacingFile};
 use crate::jobs::JobRunner;
 use crate::load::{self, Loaded};
 use crate::save::{Recipient, SaveOptions};
+use crate::stop;
 use larder_base::file::{create, create_directory, open, remove, with_suffix};
 use larder_base::text::{counted, duration, human_memory};
 use larder_cluster::saved_node::SavedNode;
 use larder_cluster::slot_set::SlotSet;
 use larder_config::Config;
-use larder_config::persistence::SnapshotPaths;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{Restriction, SavePace};
 
@@ -31,6 +31,8 @@ pub struct Snapshot {
     file: File,
     bytes: u64,
     path: PathBuf,
+    /// The restart file, if it lies beside an RDB file that takes its place.
+    replaced: Option<PathBuf>,
 }
 
 impl Snapshot {
@@ -112,7 +114,7 @@ fn keep_original(path: &Path, opened: Option<&File>) -> io::Result<PathBuf> {
 /// Opens the snapshot in `dir`. Commands get LOADING from now on.
 ///
 /// # Errors
-/// No snapshot could be saved in `dir`.
+/// No snapshot could be saved in `dir`, or an RDB file that cannot be opened hides a restart file.
 pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapshot>> {
     if config.dir.is_empty() && !config.save.0.is_empty() {
         warn!("save is ignored, because there is no directory for snapshots; set --dir");
@@ -136,18 +138,20 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
         })?;
     }
 
-    if path == paths.rdb {
-        remove_replaced(&paths);
-    } else if !config.is_clustered() {
+    let replaced = (path == paths.rdb && paths.restart.exists()).then(|| paths.restart.clone());
+    // Even a missing file counts, because a predecessor may save it until this server takes `dir`.
+    if replaced.is_none() && !config.is_clustered() {
         *hub.persistence.restart_file.lock() = Some(paths.restart);
     }
     let file = match open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => {
-            LoadedFile { path }.keep(&format!(
-                "cannot open the snapshot: {error}; starting without its keys"
-            ));
+            let problem = format!("cannot open the snapshot: {error}");
+            if let Some(restart) = replaced {
+                return Err(conflict(&path, &restart, &problem));
+            }
+            LoadedFile { path }.keep(&format!("{problem}; starting without its keys"));
             hub.retire_restart_file();
             return Ok(None);
         }
@@ -155,19 +159,30 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     hub.persistence
         .begin_load(bytes.max(1), hub.clock.unix_time());
-    Ok(Some(Snapshot { file, bytes, path }))
+    Ok(Some(Snapshot {
+        file,
+        bytes,
+        path,
+        replaced,
+    }))
 }
 
-/// Removes a restart file beside the RDB file that this start loads, so that it cannot become the
-/// current snapshot again.
-fn remove_replaced(paths: &SnapshotPaths) {
-    let name = paths.restart.display();
-    match remove(&paths.restart) {
-        Ok(true) => warn!(
-            "removed {name}, because {} takes its place",
-            paths.rdb.display()
-        ),
-        Ok(false) => {}
+/// The error of a start that cannot load all of the RDB file, while there is a restart file, too.
+/// That may be the only good snapshot, and the next stop would overwrite it.
+fn conflict(rdb: &Path, restart: &Path, problem: &str) -> anyhow::Error {
+    anyhow!(
+        "{}: {problem}; remove it to load {}, or remove that file to start all the same",
+        rdb.display(),
+        restart.display()
+    )
+}
+
+/// Removes a restart file beside the RDB file that this start has loaded, so that it cannot become
+/// the current snapshot again.
+fn remove_replaced(rdb: &Path, restart: &Path) {
+    let name = restart.display();
+    match remove(restart) {
+        Ok(_) => warn!("removed {name}, because {} takes its place", rdb.display()),
         Err(error) => warn!("cannot remove {name}: {error}"),
     }
 }
@@ -188,9 +203,16 @@ fn check_writable(path: &Path) -> io::Result<()> {
 /// Loads the snapshot and logs the result. Returns the state of the cluster node that has saved it.
 ///
 /// # Errors
-/// A node has saved it at a format level that this release does not read.
+/// A node has saved it at a format level that this release does not read, or an RDB file that is
+/// not loaded in full hides a restart file.
 pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option<RestoredNode>> {
-    let Some(Snapshot { file, bytes, path }) = snapshot else {
+    let Some(Snapshot {
+        file,
+        bytes,
+        path,
+        replaced,
+    }) = snapshot
+    else {
         return Ok(None);
     };
     let loaded = LoadedFile { path };
@@ -247,8 +269,12 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
         (skipped.total() > 0).then(|| format!("skipped keys: {skipped}")),
     ];
     let problems: Vec<String> = problems.into_iter().flatten().collect();
-    if !problems.is_empty() {
-        keep(&loaded.path, Some(&file), &problems.join("; "));
+    let problem = problems.join("; ");
+    match replaced {
+        Some(restart) if problem.is_empty() => remove_replaced(&loaded.path, &restart),
+        Some(restart) => return Err(conflict(&loaded.path, &restart, &problem)),
+        None if problem.is_empty() => {}
+        None => keep(&loaded.path, Some(&file), &problem),
     }
     // The removal is quick while the file is open, because its blocks are freed only afterwards.
     hub.retire_restart_file();
@@ -260,7 +286,8 @@ pub fn end_load(hub: &Hub) {
     hub.persistence.set(Restriction::Loading, false);
 }
 
-/// Saves the snapshot of a server that shuts down, if one is wanted.
+/// Saves the snapshot of a server that shuts down, if one is wanted. One that has preceded the
+/// shutdown is repeated only if it lacks a write, such as that of a long script or of a primary.
 ///
 /// `node` is the state of a cluster node that has stopped serving. `wait_for_clients` returns when
 /// the last connection has ended.
@@ -285,7 +312,8 @@ pub fn end(
     let save_file = || {
         let has_keys = !hub.persistence.has(Restriction::Loading)
             && hub.cluster.is_enabled() == node.is_some();
-        if !has_keys || !hub.keeps_keys_at_shutdown() {
+        let is_saved = hub.persistence.status().final_changes == Some(hub.stats.changes());
+        if !has_keys || is_saved || !hub.keeps_keys_at_shutdown() {
             return Ok(());
         }
         let recipient = if hub.ends_with_rdb_file() {
@@ -293,7 +321,13 @@ pub fn end(
         } else {
             Recipient::Successor
         };
-        file::save(hub, recipient, options)
+        match file::save(hub, recipient, options) {
+            Err(reason) if stop::may_end_unsaved(hub) => {
+                warn!("{reason:#}; exiting without it");
+                Ok(())
+            }
+            saved => saved,
+        }
     };
 
     // A node saves while it still redirects clients, because its supervisor may not wait for both.

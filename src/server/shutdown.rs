@@ -5,8 +5,12 @@
 //! all remaining connections are cut. Until then SHUTDOWN ABORT can cancel the shutdown. A command
 //! that does not end cannot delay it further.
 //!
+//! A single server that ends with the RDB file saves it before all that, and goes on serving if it
+//! cannot: see `Hub::request_shutdown`.
+//!
 //! A second signal ends the process at once, unless it arrives within `SAME_SIGNAL_NS`: `timeout`
-//! and terminals signal both the process and its group.
+//! and terminals signal both the process and its group. If the first one was refused, the server
+//! tries once more to save, and then ends in any case.
 
 use std::io;
 use std::process;
@@ -67,12 +71,18 @@ pub fn handle_signals(hub: &Arc<Hub>, on_hangup: impl Fn() + Send + 'static) -> 
                         }
                     };
                     let now_ns = hub.clock.mono_ns();
-                    match first_ns.filter(|_| hub.shutdown_signal.requested().is_some()) {
+                    let is_stopping = hub.shutdown_signal.requested().is_some();
+                    let cannot_save = hub.persistence.status().save.error.is_some();
+                    match first_ns.filter(|_| is_stopping || cannot_save) {
                         None => {
+                            first_ns = Some(now_ns);
+                            hub.request_shutdown(ShutdownMode::Graceful, name);
+                        }
+                        Some(first_ns) if now_ns.saturating_sub(first_ns) < SAME_SIGNAL_NS => {}
+                        Some(_) if !is_stopping => {
                             first_ns = Some(now_ns);
                             hub.shutdown_signal.request(ShutdownMode::Graceful, name);
                         }
-                        Some(first_ns) if now_ns.saturating_sub(first_ns) < SAME_SIGNAL_NS => {}
                         Some(_) => {
                             warn!("{name} again: exiting immediately");
                             process::exit(1);

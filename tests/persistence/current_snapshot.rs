@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use support::data::{fill_strings, info, start_loaded, wait_for_info};
 use support::files::directory;
@@ -14,15 +15,18 @@ use support::tool;
 const RDB: &str = "dump.rdb";
 const RESTART: &str = "dump.rdb.restart";
 const OUTDATED: &str = "dump.rdb.outdated";
+const LOCK: &str = "dump.rdb.lock";
 /// Save points that no test reaches.
 const RARELY: &str = "3600 1";
 /// A key in one of the first slots, which a load serves early.
 const KEY: &str = "3560";
 
+/// The files other than the lock file, which a running or killed server has.
 fn files(dir: &str) -> Vec<String> {
     let mut names: Vec<String> = fs::read_dir(dir)
         .expect("a folder")
         .map(|entry| entry.expect("a file").file_name().display().to_string())
+        .filter(|name| name != LOCK)
         .collect();
     names.sort();
     names
@@ -107,6 +111,65 @@ fn a_backup_that_is_put_back_is_loaded() {
         log.contains(&format!("renamed {dir}/{RDB} to {dir}/{OUTDATED}")),
         "{log}"
     );
+}
+
+#[test]
+fn an_unreadable_rdb_file_beside_the_restart_file_ends_the_start_and_changes_no_file() {
+    let (folder, dir) = directory();
+    let server = start_loaded(&["--dir", &dir]);
+    set(&server, "good");
+    server.connect().check("SAVE", "OK");
+    stop(server);
+    let read = |name| fs::read(folder.path().join(name)).expect("a file");
+    let before = [RESTART, OUTDATED].map(read);
+
+    let truncated = &before[1][..before[1].len() / 2];
+    for contents in [&b""[..], b"<html>Not found</html>", truncated] {
+        fs::write(folder.path().join(RDB), contents).expect("a file");
+        let flags = ["--dir", &dir, "--port", "0", "--metrics-port", "0"];
+        let ended = tool::run(Command::new(larder_path()).args(flags), b"");
+        let advice = format!("remove it to load {dir}/{RESTART}");
+        assert!(
+            ended.status.code() == Some(1) && ended.all().contains(&advice),
+            "{}",
+            ended.all()
+        );
+        assert_eq!(files(&dir), [RDB, OUTDATED, RESTART]);
+        assert!([RESTART, OUTDATED].map(read) == before);
+    }
+
+    fs::remove_file(folder.path().join(RDB)).expect("a file");
+    assert_eq!(get(&start_loaded(&["--dir", &dir])), "good");
+}
+
+#[test]
+fn a_server_saves_nothing_while_a_later_one_has_its_directory() {
+    let (_dir, dir) = directory();
+    let first = start_loaded(&["--dir", &dir]);
+    set(&first, "old");
+    let second = start_loaded(&["--dir", &dir]);
+    set(&second, "new");
+    second.connect().check("SAVE", "OK");
+
+    let error = first.connect().line("SAVE").to_string();
+    assert!(error.contains("another running server"), "{error}");
+    stop(first);
+    drop(second);
+    assert_eq!(get(&start_loaded(&["--dir", &dir])), "new");
+}
+
+#[test]
+fn a_server_saves_again_when_the_later_one_has_ended() {
+    let (folder, dir) = directory();
+    let first = start_loaded(&["--dir", &dir]);
+    set(&first, "kept");
+    let second = start_loaded(&["--dir", &dir]);
+    second.connect().check("SAVE", "OK");
+    drop(second);
+
+    stop(first);
+    assert!(!folder.path().join(LOCK).exists());
+    assert_eq!(get(&start_loaded(&["--dir", &dir])), "kept");
 }
 
 #[test]
@@ -220,7 +283,12 @@ fn a_kill_or_an_error_after_each_step_of_a_snapshot_leaves_a_whole_one() {
                 set(&server, "new");
                 let mut client = server.connect();
                 client.send_line(command);
-                assert_eq!(server.wait_exit().code(), exit_code, "{case}");
+                if command == "SHUTDOWN SAVE" && exit_code.is_some() {
+                    client.expect("-ERR Errors trying to SHUTDOWN. Check logs.");
+                    drop(server);
+                } else {
+                    assert_eq!(server.wait_exit().code(), exit_code, "{case}");
+                }
 
                 assert_eq!(get(&start_loaded(&["--dir", &dir])), expected, "{case}");
                 assert!(!folder.path().join(RESTART).exists(), "{case}");

@@ -140,7 +140,7 @@ fn save_points_and_flushall_start_snapshots() {
     assert_eq!(keys(&start_loaded(&["--dir", &dir])), 3);
     client.check("CONFIG SET save \"3600 1000\"", "OK");
     client.check("FLUSHALL", "OK");
-    wait_for_info(&mut client, "rdb_saves", "2");
+    assert_eq!(info(&mut client, "rdb_saves"), "2");
     assert_eq!(keys(&start_loaded(&["--dir", &dir])), 0);
 }
 
@@ -300,6 +300,11 @@ fn a_full_disk_is_reported() {
         fill_with_noise(&mut client, 20_000);
         let error = client.line("SAVE").to_string();
         assert!(error.contains(reason), "{error}");
+        client.check(
+            "SHUTDOWN SAVE",
+            "-ERR Errors trying to SHUTDOWN. Check logs.",
+        );
+        client.check("DBSIZE", "20000");
         client.check("FLUSHALL", "OK");
         // The failed attempt has left no file.
         client.check("SAVE", "OK");

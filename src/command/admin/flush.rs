@@ -15,6 +15,7 @@ use larder_base::limits::FLUSHED_IN_PLACE_MAX;
 use larder_base::num::parse_i64;
 use larder_base::slot::Slot;
 use larder_hub::events::Removal;
+use larder_hub::mailboxes::persistence::SavePace;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
@@ -96,9 +97,28 @@ fn flushall(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.worker.config().databases as usize
     };
     flush(cx, args, 0..databases, lazily);
-    cx.hub.persistence.status().save.is_flushed = true;
-    cx.hub.persistence.notify();
+    save_after_flush(cx);
     Ok(())
+}
+
+/// With `save`, requests a snapshot, so that a crash does not bring the keys back. The reply waits
+/// for it, or that of the transaction or script. As in Redis, a failure is only logged.
+fn save_after_flush(cx: &mut Cx<'_>) {
+    let config = cx.worker.config();
+    if config.save.0.is_empty() || config.dir.is_empty() {
+        return;
+    }
+
+    let persistence = &cx.hub.persistence;
+    let now = cx.unix_time();
+    // No client waits for a replica, and a cluster node never loads such a snapshot.
+    if cx.session.is_internal() || cx.hub.cluster.is_enabled() {
+        persistence.request_save_after_flush(SavePace::Background, now);
+    } else {
+        let flush = persistence.request_save_after_flush(SavePace::Full, now);
+        let writes = cx.session.replicated_writes.get_or_insert_default();
+        writes.await_snapshot(flush);
+    }
 }
 
 /// Parses ASYNC or SYNC.

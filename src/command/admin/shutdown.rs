@@ -72,32 +72,57 @@ fn parse(args: Args<'_>) -> Result<ShutdownOptions, Error> {
 fn shutdown(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = parse(args)?;
     if options.abort {
-        if !cx.hub.shutdown_signal.abort() {
+        if !cx.hub.abort_shutdown(&mut cx.hub.persistence.status()) {
             return Err(Error::err("No shutdown in progress."));
         }
-        cx.hub.persistence.status().ending = Ending::Configured;
         cx.reply.ok();
         return Ok(());
     }
+
+    let awaited = cx
+        .session
+        .snapshots
+        .as_mut()
+        .and_then(|snapshots| snapshots.awaited_shutdown.take());
+    if awaited.is_none() {
+        request(cx, &options)?;
+    }
+
+    match cx.hub.shutdown_signal.requested() {
+        // The snapshot has failed, or another client has aborted the shutdown.
+        None => return Err(Error::err("Errors trying to SHUTDOWN. Check logs.")),
+        Some(ShutdownMode::Saving) => {
+            let snapshots = cx.session.snapshots.get_or_insert_default();
+            snapshots.awaited_shutdown = Some(awaited.unwrap_or_default());
+            cx.must_retry = true;
+        }
+        // As in Redis, a closed connection signals success instead of a reply.
+        Some(_) => cx.session.closing = Some(Closing::AfterReply),
+    }
+    Ok(())
+}
+
+fn request(cx: &Cx<'_>, options: &ShutdownOptions) -> Result<(), Error> {
     if options.save && !options.force && cx.worker.config().dir.is_empty() {
         return Err(NO_DIR);
     }
-    cx.hub.persistence.status().ending = match options {
-        ShutdownOptions { save: true, .. } => Ending::Save,
-        ShutdownOptions { no_save: true, .. } => Ending::NoSave,
-        _ => Ending::Configured,
-    };
-    let how = if options.now {
+    {
+        let mut status = cx.hub.persistence.status();
+        status.is_forced |= options.force;
+        status.ending = match options {
+            ShutdownOptions { save: true, .. } => Ending::Save,
+            ShutdownOptions { no_save: true, .. } => Ending::NoSave,
+            _ => Ending::Configured,
+        };
+    }
+
+    let mode = if options.now {
         ShutdownMode::Immediate
     } else {
         ShutdownMode::Graceful
     };
-    cx.hub.shutdown_signal.request(
-        how,
-        format!("SHUTDOWN from client {}", cx.session.client.peer),
-    );
-    // As in Redis, a closed connection signals success instead of a reply.
-    cx.session.closing = Some(Closing::AfterReply);
+    let source = format!("SHUTDOWN from client {}", cx.session.client.peer);
+    cx.hub.request_shutdown(mode, source);
     Ok(())
 }
 

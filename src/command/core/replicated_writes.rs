@@ -35,6 +35,8 @@ pub struct ReplicatedWrites {
     has_new: bool,
     /// The number of failovers when the first reply was produced that must wait.
     waits_since: Option<u32>,
+    /// See [`AwaitedWrites::flush`].
+    flush: u64,
 }
 
 /// Writes for which replies wait.
@@ -44,6 +46,8 @@ pub struct AwaitedWrites {
     /// [`Replication::failovers`] at the first of these replies. After another failover, the fate
     /// of the writes is unknown.
     pub failovers: u32,
+    /// The number of the connection's last FLUSHALL whose reply needs a snapshot; 0 for none.
+    pub flush: u64,
 }
 
 impl AwaitedWrites {
@@ -86,6 +90,13 @@ impl ReplicatedWrites {
         self.waits_since.get_or_insert(failovers);
     }
 
+    /// Lets the replies of a single server wait for the snapshot after the FLUSHALL with this
+    /// number.
+    pub(crate) fn await_snapshot(&mut self, flush: u64) {
+        self.flush = flush;
+        self.waits_since.get_or_insert(self.failovers);
+    }
+
     /// Whether replies must wait for writes that [`Self::take_awaited`] has not returned.
     pub fn has_awaited(&self) -> bool {
         self.waits_since.is_some()
@@ -96,6 +107,7 @@ impl ReplicatedWrites {
         self.waits_since.map(|failovers| AwaitedWrites {
             writes: self.recent.clone(),
             failovers,
+            flush: self.flush,
         })
     }
 

@@ -39,8 +39,8 @@ pub(crate) fn record(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_fai
     }
 }
 
-/// Logs a command that waits for its purge or proposal, once. These take effect also if the client
-/// leaves before the reply.
+/// Logs a command that waits for its purge, proposal or shutdown, once. These take effect also if
+/// the client leaves before the reply.
 #[cold]
 pub(crate) fn record_beginning(cx: &mut Cx<'_>, args: Args<'_>) {
     let of_purge = cx.session.purge.as_mut().map(|purge| &mut purge.is_audited);
@@ -50,9 +50,16 @@ pub(crate) fn record_beginning(cx: &mut Cx<'_>, args: Args<'_>) {
         .proposal
         .as_mut()
         .map(|proposal| &mut proposal.is_audited);
+    let of_shutdown = cx
+        .session
+        .snapshots
+        .as_mut()
+        .and_then(|snapshots| snapshots.awaited_shutdown.as_mut())
+        .map(|shutdown| &mut shutdown.is_audited);
     let command = cx.command;
     if of_purge
         .or(of_proposal)
+        .or(of_shutdown)
         .is_some_and(|is_audited| !replace(is_audited, true))
     {
         write(cx, command, args, Stage::Began);

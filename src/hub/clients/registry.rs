@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dashmap::DashMap;
@@ -12,6 +13,10 @@ use crate::clients::memory::ClientMemory;
 use crate::clients::{Client, NewClient, OutputBufferLimit, flag, signal};
 use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
+
+/// Time after which a write checks the pause of a shutdown again. The end of the pause wakes it
+/// earlier.
+const SHUTDOWN_PAUSE: Duration = Duration::from_secs(1);
 
 /// Commands that CLIENT PAUSE delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +36,8 @@ pub struct Clients {
     monitor_count: AtomicUsize,
     paused: AtomicBool,
     pause: Mutex<Option<(PauseKind, UnixTime)>>,
+    /// Changes only under the lock of `pause`.
+    is_paused_for_shutdown: AtomicBool,
     /// Clients that wait in blocking commands.
     pub blocked: BlockedClients,
     blocked_count: AtomicUsize,
@@ -56,6 +63,7 @@ impl Clients {
             monitor_count: AtomicUsize::new(0),
             paused: AtomicBool::new(false),
             pause: Mutex::new(None),
+            is_paused_for_shutdown: AtomicBool::new(false),
             blocked: BlockedClients::default(),
             blocked_count: AtomicUsize::new(0),
             memory: ClientMemory::default(),
@@ -75,7 +83,7 @@ impl Clients {
             return None;
         }
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let client = Arc::new(Client::new(id, new));
+        let client = Arc::new(Client::new(id, new, self.memory.messages.clone()));
         self.by_id.insert(id, Arc::clone(&client));
         Some(client)
     }
@@ -241,11 +249,24 @@ impl Clients {
         self.paused.store(true, Ordering::Release);
     }
 
-    /// Ends the pause and wakes the waiting clients.
+    /// Ends the pause of CLIENT PAUSE and wakes the waiting clients.
     pub fn unpause(&self) {
         *self.pause.lock() = None;
-        self.paused.store(false, Ordering::Release);
         self.signal_all(signal::RESUME);
+    }
+
+    /// Begins or ends the pause of writes for the snapshot of a shutdown. CLIENT PAUSE and CLIENT
+    /// UNPAUSE are independent of it.
+    pub fn pause_for_shutdown(&self, is_on: bool) {
+        {
+            let _pause = self.pause.lock();
+            self.is_paused_for_shutdown.store(is_on, Ordering::Relaxed);
+            // The next check clears this if no pause is left.
+            self.paused.store(true, Ordering::Release);
+        }
+        if !is_on {
+            self.signal_all(signal::RESUME);
+        }
     }
 
     /// The pause at `now` and its end; one relaxed load if there is none.
@@ -263,6 +284,9 @@ impl Clients {
         let mut pause = self.pause.lock();
         match *pause {
             Some((kind, until)) if until > now => Some((kind, until)),
+            _ if self.is_paused_for_shutdown.load(Ordering::Relaxed) => {
+                Some((PauseKind::Write, now + SHUTDOWN_PAUSE))
+            }
             _ => {
                 *pause = None;
                 self.paused.store(false, Ordering::Release);
@@ -341,5 +365,19 @@ mod tests {
         assert_eq!(clients.paused(at(350)), Some((PauseKind::Write, at(400))));
         clients.unpause();
         assert_eq!(clients.paused(at(350)), None);
+    }
+
+    #[test]
+    fn the_pauses_of_a_client_and_of_a_shutdown_do_not_end_each_other() {
+        let clients = Clients::new();
+        let at = UnixTime::from_millis;
+        clients.pause_for_shutdown(true);
+        clients.unpause();
+        assert!(matches!(clients.paused(at(0)), Some((PauseKind::Write, _))));
+
+        clients.pause(PauseKind::Write, at(100), at(0));
+        clients.pause_for_shutdown(false);
+        assert_eq!(clients.paused(at(0)), Some((PauseKind::Write, at(100))));
+        assert_eq!(clients.paused(at(100)), None);
     }
 }

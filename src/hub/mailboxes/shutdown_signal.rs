@@ -13,6 +13,8 @@ use larder_config::Config;
 /// Mode of a shutdown. Later variants are faster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ShutdownMode {
+    /// Pauses writes and saves the keys. The shutdown goes on only if that succeeds.
+    Saving,
     /// Finishes the current requests, within `shutdown-timeout`.
     Graceful,
     /// Closes all connections immediately.
@@ -21,9 +23,10 @@ pub enum ShutdownMode {
 
 /// Levels of the signal, which only an abort lowers.
 const NONE: u8 = 0;
-const GRACEFUL: u8 = 1;
-const IRREVOCABLE: u8 = 2;
-const IMMEDIATE: u8 = 3;
+const SAVING: u8 = 1;
+const GRACEFUL: u8 = 2;
+const IRREVOCABLE: u8 = 3;
+const IMMEDIATE: u8 = 4;
 
 /// The requested shutdown, if any.
 #[derive(Debug, Default)]
@@ -53,6 +56,7 @@ impl ShutdownSignal {
             *self.source.lock() = source.into();
         }
         let level = match mode {
+            ShutdownMode::Saving => SAVING,
             ShutdownMode::Graceful => GRACEFUL,
             ShutdownMode::Immediate => IMMEDIATE,
         };
@@ -86,11 +90,12 @@ impl ShutdownSignal {
         self.failure.lock().clone()
     }
 
-    /// Aborts a graceful shutdown. False if none is requested, or if it can no longer be aborted.
+    /// Aborts a shutdown. False if none is requested, or if it can no longer be aborted.
     pub fn abort(&self) -> bool {
+        let lower = |level| matches!(level, SAVING | GRACEFUL).then_some(NONE);
         let aborted = self
             .level
-            .compare_exchange(GRACEFUL, NONE, Ordering::AcqRel, Ordering::Relaxed)
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, lower)
             .is_ok();
         self.changed.notify_waiters();
         aborted
@@ -120,9 +125,20 @@ impl ShutdownSignal {
     pub fn requested(&self) -> Option<ShutdownMode> {
         match self.level.load(Ordering::Acquire) {
             NONE => None,
+            SAVING => Some(ShutdownMode::Saving),
             GRACEFUL | IRREVOCABLE => Some(ShutdownMode::Graceful),
             _ => Some(ShutdownMode::Immediate),
         }
+    }
+
+    /// Whether the shutdown waits for its snapshot, so that the server may yet go on serving.
+    pub fn is_saving(&self) -> bool {
+        self.requested() == Some(ShutdownMode::Saving)
+    }
+
+    /// Whether a shutdown is requested that no longer depends on a snapshot.
+    pub fn is_closing(&self) -> bool {
+        self.requested() >= Some(ShutdownMode::Graceful)
     }
 
     /// The source of the last request.

@@ -10,6 +10,8 @@
 //! new owner may lack the writes. The connection is then closed without a reply, as it is when the
 //! node gives up the wait.
 //!
+//! On a single server with `save`, the reply to FLUSHALL waits in the same way for a snapshot.
+//!
 //! Bounds: `client-output-high-watermark` for the output, and [`HELD_BATCHES_MAX`]. Further batches
 //! join the last.
 
@@ -22,6 +24,7 @@ use larder_base::limits::HELD_BATCHES_MAX;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::replicated_writes::AwaitedWrites;
 use larder_command::core::session::Session;
+use larder_hub::Hub;
 use larder_hub::clients::Client;
 use larder_hub::cluster::stalls::LeaseState;
 use larder_hub::mailboxes::replication::Replication;
@@ -80,6 +83,9 @@ pub(super) fn held_bytes(
     let client = &session.client;
 
     let start = match worker.lease_state(session) {
+        LeaseState::Valid if replies.awaits_snapshot(&worker.hub, client) => {
+            Ok(replies.0.front().map(|first| first.start))
+        }
         LeaseState::Valid => replies.release(&worker.hub.replication, client),
         LeaseState::Awaited => {
             worker.hub.cluster.wake_when_resumed(client);
@@ -110,12 +116,24 @@ impl HeldReplies {
         if self.0.len() >= HELD_BATCHES_MAX
             && let Some(last) = self.0.back_mut()
         {
+            last.awaited.flush = awaited.flush;
             return last.awaited.writes.append(&mut awaited.writes);
         }
         // The output before an earlier batch may leave at any time, and a mark within it would then
         // be invalid.
         let start = self.0.back().map_or(start, |last| start.max(last.start));
         self.0.push_back(HeldBatch { start, awaited });
+    }
+
+    /// Whether a reply waits for the snapshot after a FLUSHALL. The client is woken at its end.
+    fn awaits_snapshot(&self, hub: &Hub, client: &Arc<Client>) -> bool {
+        let flush = self.0.back().map_or(0, |last| last.awaited.flush);
+        if flush == 0 {
+            return false;
+        }
+        // This comes before the test, so that no wake-up is missed.
+        hub.cluster.wake_when_resumed(client);
+        hub.persistence.status().save.attempted_flushes < flush
     }
 
     /// Releases the batches whose writes all replicas have. Returns the start of the first one that

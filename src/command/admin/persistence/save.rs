@@ -63,18 +63,25 @@ pub(crate) fn last_save_seconds(hub: &Hub) -> u64 {
         / 1000
 }
 
-/// Returns the number of attempts at the end of the new snapshot.
-fn request(cx: &mut Cx<'_>, pace: SavePace) -> Result<u64, Error> {
+/// Returns the number of attempts at the end of the new snapshot, or `None` if the command must be
+/// retried.
+fn request(cx: &mut Cx<'_>, pace: SavePace) -> Result<Option<u64>, Error> {
     if cx.worker.config().dir.is_empty() {
         return Err(NO_DIR);
     }
     if cx.hub.persistence.has(Restriction::Loading) {
         return Err(Error::Loading);
     }
-    cx.hub
-        .persistence
-        .request_save(pace, cx.unix_time())
-        .ok_or(Error::Fixed("ERR Background save already in progress"))
+
+    match cx.hub.persistence.request_save(pace, cx.unix_time()) {
+        Ok(attempts) => Ok(Some(attempts)),
+        // In Redis, the snapshot of SAVE or FLUSHALL delays other commands, and fails none.
+        Err(SavePace::Full) if !cx.data.keeps_locks => {
+            cx.must_retry = true;
+            Ok(None)
+        }
+        Err(_) => Err(Error::Fixed("ERR Background save already in progress")),
+    }
 }
 
 fn save(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
@@ -83,16 +90,28 @@ fn save(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         .snapshots
         .as_mut()
         .and_then(|snapshots| snapshots.awaited_save.take());
-    let awaited = awaited.map_or_else(|| request(cx, SavePace::Full), Ok)?;
+    let awaited = match awaited {
+        None => request(cx, SavePace::Full)?,
+        requested => requested,
+    };
+    let Some(awaited) = awaited else {
+        return Ok(());
+    };
+
     let status = cx.hub.persistence.status().save.clone();
     if status.successes + status.failures < awaited {
         cx.session.snapshots.get_or_insert_default().awaited_save = Some(awaited);
         cx.must_retry = true;
-    } else if let Some(reason) = status.error {
-        return Err(Error::err(reason));
-    } else {
-        cx.reply.ok();
+        return Ok(());
     }
+
+    if let Some((began, ended)) = status.last_attempt {
+        cx.earlier_work_ns = ended.since(began).as_nanos() as u64;
+    }
+    if let Some(reason) = status.error {
+        return Err(Error::err(reason));
+    }
+    cx.reply.ok();
     Ok(())
 }
 
@@ -104,8 +123,9 @@ fn bgsave(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     {
         return Err(Error::Syntax);
     }
-    request(cx, SavePace::Background)?;
-    cx.reply.simple("Background saving started");
+    if request(cx, SavePace::Background)?.is_some() {
+        cx.reply.simple("Background saving started");
+    }
     Ok(())
 }
 
