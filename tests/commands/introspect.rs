@@ -5,7 +5,7 @@
 
 use support::client::Client;
 use support::frame::Frame;
-use support::server::{Server, both_protocols};
+use support::server::{Server, both_protocols, wait_until};
 
 /// Runs a script over both protocols, each time on an empty server.
 #[track_caller]
@@ -33,6 +33,50 @@ fn value(reply: &Frame, name: &str) -> Frame {
         .into_iter()
         .find(|(key, _)| key.text() == name);
     found.unwrap_or_else(|| panic!("no {name} in {reply}")).1
+}
+
+/// The CPU time of the server so far.
+fn cpu_us(client: &mut Client) -> i64 {
+    let seconds = ["used_cpu_user", "used_cpu_sys"]
+        .map(|field| info(client, "cpu", field).parse::<f64>().expect("a number"));
+    (seconds.iter().sum::<f64>() * 1e6) as i64
+}
+
+#[test]
+fn a_command_that_works_in_slices_is_timed_as_a_whole() {
+    let server = Server::start(&["--dir", "."]);
+    let mut client = server.connect();
+    client.check_all(
+        "DEBUG POPULATE 100000 => OK
+        CONFIG SET slowlog-log-slower-than 0 latency-monitor-threshold 1 => OK",
+    );
+
+    for (line, row) in [
+        ("KEYS *:none:*", "cmdstat_keys"),
+        ("PURGE MATCH *:none:*", "cmdstat_purge|match"),
+        ("SAVE", "cmdstat_save"),
+    ] {
+        // One slice takes a few percent of the CPU time. Background work may spoil an attempt.
+        let mut took_us = 0;
+        wait_until(&format!("the slow log has the time of {line}"), || {
+            client.check("CONFIG RESETSTAT", "OK");
+            client.line("LATENCY RESET");
+            let before_us = cpu_us(&mut client);
+            assert!(!client.line(line).is_error());
+            took_us = client.line("SLOWLOG GET 1").items()[0].items()[2].integer();
+            let used_us = cpu_us(&mut client) - before_us;
+            used_us > 0 && took_us >= (used_us / 4).max(1000)
+        });
+
+        let counted = info(&mut client, "commandstats", row);
+        assert!(
+            counted.starts_with(&format!("calls=1,usec={took_us},")),
+            "{took_us}: {counted}"
+        );
+        let spikes = client.line("LATENCY HISTORY command");
+        let is_as_long = |spike: &Frame| spike.items()[1].integer() >= took_us / 1000;
+        assert!(spikes.items().iter().any(is_as_long), "{took_us}: {spikes}");
+    }
 }
 
 #[test]

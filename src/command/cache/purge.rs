@@ -111,6 +111,7 @@ fn purge(
         Some(running) => running,
         None => start(cx, parse)?,
     };
+    cx.earlier_work_ns = running.purge.work_ns();
     if running.purge.run_slice(cx.hub) == PurgeProgress::Finished {
         return finish(cx, args, *running);
     }

@@ -346,6 +346,9 @@ pub struct Cx<'a> {
     pub pending_wait: Option<PendingWait>,
     /// The script changed nothing and must run on the thread for long scripts.
     pub must_offload: bool,
+    /// The work that was done for the command before this call of its handler, such as earlier
+    /// slices. The statistics add it to the time of this call.
+    pub earlier_work_ns: u64,
     /// Unix ms, constant for a batch, transaction or script.
     pub now_ms: u64,
 }

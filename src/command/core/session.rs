@@ -174,6 +174,8 @@ pub struct KeyListing {
     pub(crate) count: usize,
     /// The slots of these names.
     pub(crate) listed_slots: SlotSet,
+    /// The time of the slices so far, without the waits between them.
+    pub(crate) work_ns: u64,
 }
 
 impl Drop for KeyListing {

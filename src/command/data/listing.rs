@@ -39,6 +39,9 @@ pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let cover = Cover::begin(cx);
     let pattern = checked_pattern(&args[1])?;
     let is_resumed = cx.session.listing.is_some();
+    if let Some(listing) = &cx.session.listing {
+        cx.earlier_work_ns = listing.work_ns;
+    }
     let mut listing = match cx.session.listing.take() {
         Some(_) if cx.session.reply_memory == ReplyMemory::Refused => return Err(NO_ROOM),
         Some(listing) => listing,
@@ -51,6 +54,7 @@ pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             chunks: Vec::new(),
             count: 0,
             listed_slots: SlotSet::default(),
+            work_ns: 0,
         }),
     };
 
@@ -65,12 +69,15 @@ pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
     collect_slice(cx, &mut listing, pattern)?;
     if !listing.shards.is_empty() {
+        // The slice counts as time of the command, and as busy time of the worker.
+        let ended_ns = cx.worker.clock.mono_ns();
+        listing.work_ns += ended_ns.saturating_sub(cx.worker.last_end_ns);
+        cx.worker.last_end_ns = ended_ns;
+
         cx.session.listing = Some(listing);
         cx.session.must_yield = true;
         // Each wait between two slices has a time limit of its own.
         cx.session.retrying_since = None;
-        // The slice counts as busy time of the worker.
-        cx.worker.last_end_ns = cx.worker.clock.mono_ns();
         cx.must_retry = true;
         return Ok(());
     }

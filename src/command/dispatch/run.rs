@@ -81,6 +81,7 @@ pub fn run(
         must_retry: false,
         pending_wait: None,
         must_offload: false,
+        earlier_work_ns: 0,
         now_ms,
     };
 
@@ -340,7 +341,7 @@ fn finish(
     // The end of this command is the start of the next, which saves a reading of the clock.
     let ended_ns = cx.worker.clock.mono_ns();
     cx.worker.last_end_ns = ended_ns;
-    let took_ns = ended_ns.saturating_sub(started_ns);
+    let took_ns = ended_ns.saturating_sub(started_ns) + cx.earlier_work_ns;
 
     cx.worker.stats.commands_processed.add(1);
     let tracks_latency = cx.worker.config().latency_tracking;

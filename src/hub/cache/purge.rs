@@ -50,6 +50,7 @@ pub struct Purge {
     turn: AtomicUsize,
     shards_left: AtomicUsize,
     removed: AtomicU64,
+    work_ns: AtomicU64,
     /// Those of `slots` that this node did not serve when it was their turn.
     skipped: Mutex<SlotSet>,
 }
@@ -85,6 +86,7 @@ impl Purge {
             turn: AtomicUsize::new(0),
             shards_left: AtomicUsize::new(shards),
             removed: AtomicU64::new(0),
+            work_ns: AtomicU64::new(0),
             skipped: Mutex::default(),
         }
     }
@@ -92,6 +94,11 @@ impl Purge {
     /// Number of keys removed so far.
     pub fn removed(&self) -> u64 {
         self.removed.load(Ordering::Relaxed)
+    }
+
+    /// The time of its steps so far, on all workers together.
+    pub fn work_ns(&self) -> u64 {
+        self.work_ns.load(Ordering::Relaxed)
     }
 
     /// The slots without matching keys, after the end.
@@ -111,7 +118,8 @@ impl Purge {
     /// Takes steps for up to `SLICE`. The caller must hold no shard lock.
     pub fn run_slice(&self, hub: &Hub) -> PurgeProgress {
         let now = hub.clock.unix_time();
-        let end = hub.clock.mono_time() + SLICE;
+        let mut step_began = hub.clock.mono_time();
+        let end = step_began + SLICE;
         let must_wait = hub.clients.paused(now).is_some() || hub.replication.is_lagging();
         let shards = self.cursors.len();
         let mut failed_attempts = 0;
@@ -124,7 +132,12 @@ impl Purge {
                 continue;
             }
             failed_attempts = 0;
-            if hub.clock.mono_time() >= end && !self.is_finished() {
+
+            let step_ended = hub.clock.mono_time();
+            let step_ns = step_ended.since(step_began).as_nanos() as u64;
+            self.work_ns.fetch_add(step_ns, Ordering::Relaxed);
+            step_began = step_ended;
+            if step_ended >= end && !self.is_finished() {
                 return PurgeProgress::Advanced;
             }
         }
