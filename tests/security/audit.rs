@@ -1,5 +1,7 @@
 //! The lines of the log about commands: which ones are audited, and what they reveal.
 
+use std::time::Instant;
+
 use larder::command::core::spec::category::DANGEROUS;
 use larder::command::core::spec::flags::{ADMIN, WRITE};
 use larder::command::core::spec::rules::AuditRule;
@@ -66,6 +68,35 @@ fn no_flood_of_purges_by_tag_hides_another_purge() {
     ] {
         assert!(output.contains(line), "no {line} in\n{output}");
     }
+}
+
+#[test]
+fn a_stranger_causes_one_line_a_second() {
+    let server = Server::start(&["--requirepass", "hush"]);
+    let started = Instant::now();
+    for _ in 0..50 {
+        for request in [
+            "POST / HTTP/1.1\r\n",
+            "GET / HTTP/1.1\r\nHost: localhost\r\n",
+            "AUTH wrong\r\nQUIT\r\n",
+            "*1\r\n$x\r\n",
+        ] {
+            let mut stranger = server.connect();
+            stranger.send_raw(request.as_bytes());
+            while stranger.reply_or_close().is_some() {}
+        }
+    }
+
+    // The first second and the last one may be incomplete.
+    let seconds = started.elapsed().as_secs() as usize + 2;
+    let output = server.output();
+    let own_address = server.address().to_string();
+    let names_client = |line: &&str| line.contains("127.0.0.1:") && !line.contains(&own_address);
+    let lines = output.lines().filter(names_client).count();
+    assert!(
+        lines <= seconds && output.contains("sent an HTTP request"),
+        "{output}"
+    );
 }
 
 #[test]

@@ -22,7 +22,8 @@ const LINES_PER_SECOND: u64 = 100;
 pub enum AuditEvent {
     Connection,
     Authentication,
-    /// A wrong password, or a denied command. Without `audit-log`, one line a second is written.
+    /// A wrong password, a denied command, or a refused connection. Without `audit-log`, one line a
+    /// second is written. Each line that a stranger can cause at will must be of this kind.
     Denial,
     /// A command that applications may send often, such as PURGE TAG, or one that has failed.
     MinorCommand,

@@ -5,8 +5,6 @@ use std::mem;
 use std::sync::atomic::Ordering;
 use std::task::Context;
 
-use tracing::info;
-
 use super::{Connection, ConnectionState, NextStep, TurnBudget, backpressure, exceeds};
 use crate::connection::gateway::new_pipeline;
 use crate::connection::held::hold;
@@ -19,6 +17,7 @@ use larder_command::core::session::{Closing, ReplyMemory};
 use larder_command::dispatch::execute::{CommandOutcome, execute_inline, paused_by};
 use larder_gateway::GatewayContext;
 use larder_hub::clients::flag;
+use larder_hub::security::audit::AuditEvent;
 use larder_resp::ahead::ScannedRequests;
 use larder_resp::args::Args;
 use larder_resp::long_input::LongInput;
@@ -414,9 +413,10 @@ impl Connection {
 
     #[cold]
     fn refuse_http(&mut self) {
-        info!(
-            "closing {}: it sent an HTTP request (possible cross-protocol attack)",
-            self.guard.client.peer
+        self.guard.context.hub.audit(
+            &self.guard.client,
+            AuditEvent::Denial,
+            "closed a connection that sent an HTTP request (possible cross-protocol attack)",
         );
         self.movable.session.closing = Some(Closing::Now);
         self.movable.state = ConnectionState::Aborted;
