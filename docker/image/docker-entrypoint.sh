@@ -18,11 +18,6 @@ case ${1##*/} in
     *) exec "$@" ;;
 esac
 
-# Valkey's image takes further flags from this variable. They may include the password.
-set -f
-# shellcheck disable=SC2086
-set -- "$@" ${VALKEY_EXTRA_FLAGS:-}
-
 # Root without the capabilities to change its user, as after `cap_drop: [ALL]`, stays root.
 if [ "$(id -u)" = 0 ] && su redis -c true 2>/dev/null; then
     # A file that is mounted read-only keeps its owner. The server reports it if it cannot use the directory.

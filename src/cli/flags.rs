@@ -76,6 +76,22 @@ pub(crate) fn divide(words: &[String]) -> anyhow::Result<ServerWords> {
     Ok(divided)
 }
 
+/// The settings of the flags in a variable, such as `REDIS_ARGS`. The error is one line for the
+/// user.
+pub(crate) fn of_variable(variable: &str, words: &[String]) -> anyhow::Result<Vec<Setting>> {
+    let mut divided = divide(words).with_context(|| variable.to_owned())?;
+    if !divided.for_clap.is_empty() {
+        bail!(
+            "{variable}: expected only parameters, as in `--maxmemory 1gb`; name a file on the command line"
+        );
+    }
+
+    for setting in &mut divided.settings {
+        setting.origin = format!("{variable}: {}", setting.origin);
+    }
+    Ok(divided.settings)
+}
+
 /// Takes the words up to the next flag, and joins them.
 fn take_values(name: &str, words: &mut VecDeque<String>) -> anyhow::Result<String> {
     let is_value = |(at, word): &(usize, &String)| {

@@ -64,6 +64,7 @@ use crate::watch::{advise, events, report};
 use larder_config::environment::Environment;
 use larder_config::file;
 use larder_config::params::Config;
+use larder_config::redis::variables::ImageVariables;
 use larder_config::redis::{Dialect, is_server_program, product_of};
 use larder_config::store::ConfigStore;
 use larder_persistence::redis::append_only;
@@ -149,8 +150,8 @@ pub fn parse(
     };
     let mut defaults = defaults(variables)?;
     if let Some(name) = client_program(program) {
-        // The original does not read the server's variables for the password.
-        defaults.environment.passwords = Default::default();
+        // The original does not read the server's variables.
+        defaults.environment.of_images = Default::default();
         // Without a host behind it, `-h` asks for help.
         let words = if words == ["-h"] {
             vec!["--help".into()]
@@ -219,6 +220,8 @@ fn defaults(variables: impl Iterator<Item = (OsString, OsString)>) -> anyhow::Re
                 .into_string()
                 .map_err(|_| anyhow!("{name}: not valid UTF-8"))?;
             ours.push((name.to_owned(), value));
+        } else if ImageVariables::knows(name) {
+            ours.push((name.to_owned(), value.to_string_lossy().into_owned()));
         }
     }
     Ok(Defaults {
@@ -379,6 +382,7 @@ fn server(
         defaults.environment.check_file(file)?;
     }
     defaults.environment.settings.extend(flags.settings);
+    defaults.environment.of_images.forget_flags_in(words);
     let sources = Sources::new(file, &defaults.environment);
     if asks_for_version && let Some(product) = product {
         return Ok(Invocation::Print(help::borrowed_version(

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
+use crate::flags;
 use crate::redis_conf::{self, Imported};
 use larder_base::version::RedisVersion;
 use larder_client::dns::resolve_blocking;
@@ -42,21 +43,32 @@ impl Sources {
         for setting in &mut settings {
             resolve_host_names(setting)?;
         }
-        let passwords = &self.environment.passwords;
-        if dialect == Dialect::Larder && !self.environment.is_in_image {
+        let variables = &self.environment.of_images;
+        if !self.applies_image_variables(dialect) {
             let mut startup = sources::configure(&settings, dialect)?;
-            startup.access.warning = passwords.warning_if_set();
+            startup.access.warning = variables.warning_if_set();
+            for variable in variables.flags().into_keys() {
+                startup.warnings.push(format!(
+                    "{variable} is ignored under the name larder; put its flags on the command line"
+                ));
+            }
             return Ok(startup);
         }
-        let added = passwords.settings(&settings)?;
+        let added = variables.password_settings(&settings)?;
         settings.extend_from_slice(&added);
         let mut startup = sources::configure(&settings, dialect)?;
         startup.password_origin = added
             .last()
             .map(|setting| format!("{} sets the password", setting.origin));
-        startup.access.objection = passwords.objection();
-        startup.access.warning = passwords.warning_if_empty();
+        startup.access.objection = variables.objection();
+        startup.access.warning = variables.warning_if_empty();
+        startup.warnings.extend(variables.warning_of_ignored());
         Ok(startup)
+    }
+
+    /// Whether `REDIS_PASSWORD`, `REDIS_ARGS` and their like are meant for this server.
+    fn applies_image_variables(&self, dialect: Dialect) -> bool {
+        dialect == Dialect::Redis || self.environment.is_in_image
     }
 
     /// As [`configure`](Self::configure), for a server. It also fails if that would be open against
@@ -91,6 +103,12 @@ impl Sources {
                 settings = redis_conf::parse(&name, &bytes)?;
             } else {
                 settings = file::parse(&name, &file::contents(path)?)?;
+            }
+        }
+        // These flags come first, so that the command line overrides them.
+        if self.applies_image_variables(dialect) {
+            for (variable, words) in self.environment.of_images.flags() {
+                settings.extend(flags::of_variable(variable, &words)?);
             }
         }
         settings.extend_from_slice(&self.settings);

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::error::SettingError;
 use crate::redis::Dialect;
-use crate::redis::passwords::PasswordVariables;
+use crate::redis::variables::ImageVariables;
 use crate::sources::{Setting, Source};
 
 /// The beginning of the names of all variables.
@@ -14,7 +14,7 @@ pub const PREFIX: &str = "LARDER_";
 /// still decides.
 const DEFAULT_PREFIX: &str = "LARDER_DEFAULT_";
 const FILE_VARIABLE: &str = "LARDER_CONFIG";
-/// Set by the image, where Redis's variables for the password apply under each name of the server.
+/// Set by the image, where the variables of Redis's images apply under each name of the server.
 const IMAGE_VARIABLE: &str = "LARDER_IN_IMAGE";
 /// Beginnings of variables that name no parameter. Tests and benchmarks set them.
 const FOREIGN: [&str; 5] = [
@@ -31,19 +31,19 @@ pub struct Environment {
     pub settings: Vec<Setting>,
     /// Path of the configuration file, from `LARDER_CONFIG`.
     pub file: Option<String>,
-    pub passwords: PasswordVariables,
+    pub of_images: ImageVariables,
     pub is_in_image: bool,
     /// By the program's name.
     pub dialect: Dialect,
 }
 
 impl Environment {
-    /// Whether [`read`](Self::read) may use this variable.
+    /// Whether [`read`](Self::read) may use the value of this variable.
     pub fn knows(variable: &str) -> bool {
-        variable.starts_with(PREFIX) || PasswordVariables::knows(variable)
+        variable.starts_with(PREFIX) || ImageVariables::applies(variable)
     }
 
-    /// Reads the `LARDER_` variables and those for Redis's password among these names and values.
+    /// Reads the `LARDER_` variables and those of Redis's images among these names and values.
     pub fn read(variables: impl Iterator<Item = (String, String)>) -> Self {
         let mut found = Self::default();
         for (variable, text) in variables {
@@ -55,13 +55,13 @@ impl Environment {
                 found.is_in_image = !text.is_empty();
                 continue;
             }
-            if PasswordVariables::knows(&variable) {
-                found.passwords.insert(variable, text);
-                continue;
-            }
             if is_link(&variable, &text)
                 || FOREIGN.iter().any(|foreign| variable.starts_with(foreign))
             {
+                continue;
+            }
+            if ImageVariables::knows(&variable) {
+                found.of_images.insert(variable, text);
                 continue;
             }
             let (name, source) = match (

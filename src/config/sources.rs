@@ -186,7 +186,9 @@ impl<'a> Builder<'a> {
         if !param.effective {
             self.note_without_effect(setting);
         }
-        if param.secret && setting.source == Source::Flag && !text.is_empty() {
+        // Flags may also come from a variable, or from a file that `--include` names.
+        let is_on_command_line = setting.origin.starts_with("--");
+        if param.secret && is_on_command_line && !text.is_empty() {
             let warning = format!(
                 "{} is visible to all users in the process list; use a file or the environment",
                 setting.origin

@@ -10,7 +10,7 @@ use crate::acl::sources::{parse_file, read_configured};
 use larder_config::Config;
 use larder_config::error::SettingError;
 use larder_config::file;
-use larder_config::redis::passwords::has_password;
+use larder_config::redis::variables::has_password;
 use larder_config::sources::{Setting, Source, Startup};
 use larder_hub::security::user::DEFAULT_USER;
 

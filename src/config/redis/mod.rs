@@ -7,14 +7,14 @@
 //!
 //! - [`parameters`]: the parameters and values that Larder lacks
 //! - [`disk`]: Redis's defaults for snapshots, and snapshots in place of the append-only file
-//! - [`passwords`]: `REDIS_PASSWORD` and its like
+//! - [`variables`]: `REDIS_PASSWORD`, `REDIS_ARGS` and the other variables of images
 //! - [`rewrite`]: CONFIG REWRITE of a `redis.conf`
 //! - `version`: the reported version
 
 pub mod disk;
 pub mod parameters;
-pub mod passwords;
 pub(crate) mod rewrite;
+pub mod variables;
 mod version;
 
 use std::path::Path;

@@ -4,6 +4,7 @@
 mod append_only;
 mod config;
 mod passwords;
+mod variables;
 
 use std::env;
 use std::fs;

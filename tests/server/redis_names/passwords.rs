@@ -43,6 +43,9 @@ fn the_variables_of_other_images_set_the_password() {
         "REDIS_PASSWORD=hush redis-server --requirepass hush",
         "REDIS_PASSWORD_FILE=missing redis-server --requirepass hush",
         "REDIS_PASSWORD=other redis-server pass.conf",
+        "REDIS_ARGS='--requirepass hush' REDIS_PASSWORD=other redis-server",
+        "REDIS_EXTRA_FLAGS='--include pass.conf' redis-server",
+        "VALKEY_EXTRA_FLAGS='--aclfile closed.acl' valkey-server",
         "LARDER_REQUIREPASS=hush LARDER_USER=app redis-server user.conf",
     ] {
         let server = installation.start(line);
@@ -133,19 +136,19 @@ fn a_start_that_would_lose_its_password_names_both_settings() {
             "REDIS_PASSWORD",
         ),
         (
-            "REDIS_ARGS='--requirepass hush' redis-server",
-            "REDIS_ARGS: ",
-            "command line",
+            "REDIS_ARGS='--requirepass hush' redis-server --requirepass ''",
+            "--requirepass: ",
+            "REDIS_ARGS",
         ),
         (
-            "REDIS_ARGS='--user default on >hush' redis-server",
+            "REDIS_ARGS='requirepass hush' redis-server",
             "REDIS_ARGS: ",
-            "command line",
+            "expected only parameters",
         ),
         (
-            "VALKEY_EXTRA_FLAGS='--aclfile closed.acl' valkey-server",
-            "VALKEY_EXTRA_FLAGS: ",
-            "command line",
+            "REDIS_EXTRA_FLAGS='--requirepass hush hush' redis-server",
+            "REDIS_EXTRA_FLAGS: --requirepass: ",
+            "expected one value",
         ),
         (
             "LARDER_ACLFILE= redis-server lost.conf",
