@@ -37,7 +37,8 @@ pub(super) fn setuser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         Ok(vec![(name.to_owned(), Some(user))])
     };
-    if change(cx, plan)?.is_some() {
+    let sets_passwords = args.from_index(3).iter().any(rules::sets_passwords);
+    if change(cx, sets_passwords, plan)?.is_some() {
         cx.hub.record_action(
             &cx.session.client,
             Action::new(Cause::AclSetUser, 1),
@@ -66,7 +67,7 @@ pub(super) fn deluser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             .map(|name| ((*name).to_owned(), None))
             .collect())
     };
-    let Some(count) = change(cx, plan)? else {
+    let Some(count) = change(cx, false, plan)? else {
         return Ok(());
     };
     if count > 0 {
@@ -82,14 +83,15 @@ pub(super) fn deluser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 /// Applies the changes that `plan` makes of the present users. Returns their number, or `None` if
 /// the command must retry. A revocation fits also if the users of a cluster have filled their
-/// budget.
+/// budget. `sets_passwords` says whether the command has a rule for passwords.
 fn change(
     cx: &mut Cx<'_>,
+    sets_passwords: bool,
     plan: impl Fn(&UserSources) -> Result<Changes, Error>,
 ) -> Result<Option<usize>, Error> {
     let hub = cx.hub;
     let count = if hub.cluster.is_enabled() {
-        propose(cx, plan)?
+        propose(cx, sets_passwords, plan)?
     } else {
         Some(sources::change(hub, cx.session.client.id, |users| {
             let changes = plan(users)?;
@@ -124,6 +126,7 @@ fn notice_change(cx: &mut Cx<'_>) {
 
 fn propose(
     cx: &mut Cx<'_>,
+    sets_passwords: bool,
     plan: impl Fn(&UserSources) -> Result<Changes, Error>,
 ) -> Result<Option<usize>, Error> {
     agreed::change_users(cx, |cx| {
@@ -137,9 +140,16 @@ fn propose(
             ));
             // After ACL SAVE, the next start would find the user in the file.
             let is_local = users.local.contains_key(&name) || users.configured.contains_key(&name);
-            let text = user
-                .map(|user| user.to_string())
-                .or(is_local.then(String::new));
+            // In the slot table, the password of `requirepass` would outlive its next change.
+            let keeps_local_passwords =
+                name == DEFAULT_USER && !sets_passwords && !users.has_agreed_passwords();
+            let text = match user {
+                Some(user) if keeps_local_passwords => {
+                    Some(sources::rules_with_local_passwords(user))
+                }
+                Some(user) => Some(user.to_string()),
+                None => is_local.then(String::new),
+            };
             entries.push((name, text.map(|text| text.into_bytes().into())));
         }
         Ok(Plan { entries, urgency })

@@ -63,6 +63,13 @@ pub fn apply<'a>(
     })
 }
 
+/// Whether a rule sets or removes passwords.
+pub(super) fn sets_passwords(rule: &[u8]) -> bool {
+    let is_keyword = |keyword: &&str| rule.eq_ignore_ascii_case(keyword.as_bytes());
+    matches!(rule, [b'>' | b'<' | b'#' | b'!', ..])
+        || ["nopass", "resetpass", "reset"].iter().any(is_keyword)
+}
+
 /// `visible` gives the part of an invalid rule that the error may show.
 fn apply_all<'a>(
     mut user: User,

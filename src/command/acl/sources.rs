@@ -20,6 +20,8 @@ use larder_hub::security::users::{UserMap, UserRules, UserSources};
 
 /// The ID of no client.
 pub const NO_CALLER: u64 = 0;
+/// Precedes the agreed rules of a user `default` that keeps the passwords of each node.
+const LOCAL_PASSWORDS: &str = "local-passwords ";
 
 /// The users in a slot table. Empty rules hide a user that a node has in its `aclfile`.
 #[derive(Serialize, Deserialize)]
@@ -50,12 +52,23 @@ impl AgreedUsers {
     }
 }
 
+/// The rules for the slot table of a user `default` that keeps the passwords of each node.
+pub(super) fn rules_with_local_passwords(user: User) -> String {
+    let without_passwords = User {
+        has_no_password: false,
+        passwords: Vec::new(),
+        ..user
+    };
+    format!("{LOCAL_PASSWORDS}{without_passwords}")
+}
+
 /// Changes the users, and disconnects the clients that have lost their grounds, except for the one
 /// with the ID `caller`.
 pub(super) fn change<T>(hub: &Hub, caller: u64, change: impl FnOnce(&mut UserSources) -> T) -> T {
     let mut has_protected = false;
     let result = hub.security.users.change(&hub.clients, caller, |users| {
         let result = change(users);
+        users.copy_local_passwords();
         let was_protected = users.protected_default.is_some();
         users.protect_default(hub.config.load().requirepass.expose());
         has_protected = !was_protected && users.protected_default.is_some();
@@ -300,7 +313,7 @@ pub fn set_default_password(hub: &Hub, password: &str) {
 fn warn_if_old_password_remains(hub: &Hub) {
     let config = hub.config.load();
     let user = hub.security.users.default_user();
-    if cluster_defines_default_user(hub) {
+    if cluster_has_passwords(hub) {
         if user.passwords.len() > 1 {
             warn!(
                 "the cluster's user default has several passwords; remove the old one with ACL SETUSER default <OLD"
@@ -326,13 +339,12 @@ pub(crate) fn cluster_rejects(hub: &Hub, password: &[u8]) -> bool {
         .users
         .read(|users| users.agreed.get(DEFAULT_USER).cloned().flatten());
     !password.is_empty()
+        && cluster_has_passwords(hub)
         && agreed.is_some_and(|user| !user.accepts(&Credential::password(password)))
 }
 
-fn cluster_defines_default_user(hub: &Hub) -> bool {
-    hub.security
-        .users
-        .read(|users| users.agreed.contains_key(DEFAULT_USER))
+fn cluster_has_passwords(hub: &Hub) -> bool {
+    hub.security.users.read(UserSources::has_agreed_passwords)
 }
 
 /// Warns if the user `default` rejects `requirepass`.
@@ -346,7 +358,7 @@ fn warn_if_requirepass_is_overridden(hub: &Hub) {
     {
         return;
     }
-    let source = if cluster_defines_default_user(hub) {
+    let source = if cluster_has_passwords(hub) {
         "the cluster"
     } else {
         "aclfile or the parameter user"
@@ -361,18 +373,23 @@ fn warn_if_requirepass_is_overridden(hub: &Hub) {
 pub fn install_agreed(hub: &Hub, agreed: &AgreedUsers) {
     let mut before = hub.security.users.read(|sources| sources.agreed.clone());
     let user = |(name, text): (&String, &String)| {
+        let text = text.strip_prefix(LOCAL_PASSWORDS).unwrap_or(text);
         let unchanged = before
             .remove(name)
             .flatten()
-            .filter(|user| user.to_string() == *text);
+            .filter(|user| user.to_string() == text);
         (
             name.clone(),
             unchanged.or_else(|| (!text.is_empty()).then(|| parse_user(name, text))),
         )
     };
     let users = agreed.rules.iter().map(user).collect();
+    let default_rules = agreed.rules.get(DEFAULT_USER);
+    let keeps_local_passwords = default_rules.is_some_and(|text| text.starts_with(LOCAL_PASSWORDS));
+
     change(hub, NO_CALLER, |sources| {
         sources.agreed = users;
+        sources.keeps_local_passwords = keeps_local_passwords;
         sources.agreed_version = agreed.version;
     });
     warn_if_requirepass_is_overridden(hub);

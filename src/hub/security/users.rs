@@ -32,6 +32,9 @@ pub struct UserSources {
     pub agreed: BTreeMap<String, Option<Arc<User>>>,
     /// The generation of that table, and the version at which its users have last changed.
     pub agreed_version: TableVersion,
+    /// The agreed user `default` has the passwords of the local one, because no command has set
+    /// any. So `requirepass` still changes them.
+    pub keeps_local_passwords: bool,
     /// Takes the place of a user `default` that the sources leave open, although this server has a
     /// password.
     pub protected_default: Option<Arc<User>>,
@@ -46,6 +49,23 @@ impl UserSources {
             .get(name)
             .cloned()
             .unwrap_or_else(|| self.local.get(name).cloned())
+    }
+
+    /// Whether the slot table has the passwords of the user `default`.
+    pub fn has_agreed_passwords(&self) -> bool {
+        self.agreed.contains_key(DEFAULT_USER) && !self.keeps_local_passwords
+    }
+
+    /// Gives the agreed user `default` the passwords of the local one, if it keeps those.
+    pub fn copy_local_passwords(&mut self) {
+        if self.keeps_local_passwords
+            && let Some(local) = self.local.get(DEFAULT_USER)
+            && let Some(Some(agreed)) = self.agreed.get_mut(DEFAULT_USER)
+        {
+            let agreed = Arc::make_mut(agreed);
+            agreed.passwords.clone_from(&local.passwords);
+            agreed.has_no_password = local.is_open();
+        }
     }
 
     /// Lets the user `default` need this password if it would need none. An empty one leaves it as

@@ -83,6 +83,31 @@ fn an_overridden_requirepass_is_reported() {
 }
 
 #[test]
+fn a_rule_for_the_default_user_leaves_its_password_to_requirepass() {
+    let mut cluster = Cluster::start(2, &["--requirepass", "old"]);
+    cluster.password = Some("old".to_owned());
+    cluster.wait_ok();
+    let mut admins = [0, 1].map(|node| cluster.connect(node));
+    admins[0].check("ACL SETUSER default -flushall", "OK");
+    admins[1].check("ACL SETUSER default -keys", "OK");
+
+    for admin in &mut admins {
+        admin.check("CONFIG SET requirepass new", "OK");
+        assert!(admin.line("AUTH old").is_error());
+        admin.check("AUTH new", "OK");
+        for line in ["FLUSHALL", "KEYS *"] {
+            assert!(admin.line(line).to_string().starts_with("-NOPERM"));
+        }
+    }
+
+    // A password that a command has set holds for all nodes, also after further rules.
+    admins[0].check_all("ACL SETUSER default >newer <new => OK\nACL SETUSER default +keys => OK");
+    assert!(admins[1].line("AUTH new").is_error());
+    admins[1].check("AUTH newer", "OK");
+    assert!(!cluster.output().contains("has nopass"));
+}
+
+#[test]
 fn the_audit_log_has_logins_and_cluster_changes_as_json() {
     let cluster = Cluster::start(1, &["--audit-log", "yes", "--logformat", "json"]);
     cluster.wait_ok();
