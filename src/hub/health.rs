@@ -135,6 +135,13 @@ impl Hub {
                 "its log has the cause; check the space and the permissions of dir, then run BGSAVE",
             );
         }
+        if self.persistence.refusal().is_some() {
+            return Some(Health::new(
+                HealthStatus::Down,
+                "the primary refuses this replica",
+                "master_link_error in INFO has the cause; remove it, or run REPLICAOF NO ONE",
+            ));
+        }
         degraded(
             self.persistence.replication_failure()?,
             "run REPLICAOF again",

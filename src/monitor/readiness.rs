@@ -23,10 +23,11 @@ pub fn readiness(hub: &Hub) -> Result<(), NotReady> {
         return Err(NotReady(progress));
     }
     if !hub.cluster.is_enabled() {
-        // A replica whose link has failed for good serves outdated keys.
+        // A replica that is refused, or whose link has failed for good, has outdated keys.
         return hub
             .persistence
-            .replication_failure()
+            .refusal()
+            .or_else(|| hub.persistence.replication_failure())
             .map_or(Ok(()), |reason| Err(NotReady(reason)));
     }
     let view = hub.cluster.router.view();

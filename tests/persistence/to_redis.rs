@@ -180,6 +180,37 @@ fn an_unknown_replica_that_has_not_loaded_field_ttls_is_refused_with_their_keys(
     });
 }
 
+#[test]
+fn a_refused_replica_tells_its_clients() {
+    let primary = Server::start(&[]);
+    primary.connect().check("SET key value", "OK");
+    let first = Server::start(&[]);
+    let mut of_first = follow(&first, primary.address());
+    let second = Server::start(&[]);
+    let mut client = second.connect();
+    let replicate = format!("REPLICAOF 127.0.0.1 {}", primary.port());
+    let is_refused = |client: &mut Client, line: &str| {
+        let reply = client.line(line).to_string();
+        reply.starts_with("-MASTERDOWN") && reply.contains("has a replica already")
+    };
+
+    client.check(&replicate, "OK");
+    wait_until("it is refused", || is_refused(&mut client, "PING"));
+    for line in ["GET key", "DBSIZE", "EVAL \"return 1\" 0"] {
+        assert!(is_refused(&mut client, line), "{line}");
+    }
+    assert!(info(&mut client, "master_link_error").contains("has a replica already"));
+    assert!(!larder(second.address(), &["healthcheck"]).status.success());
+
+    client.check_all("REPLICAOF NO ONE => OK\nPING => PONG\nDBSIZE => 0");
+    client.check(&replicate, "OK");
+    wait_until("it is refused again", || is_refused(&mut client, "PING"));
+
+    of_first.check("REPLICAOF NO ONE", "OK");
+    wait_for_info(&mut client, "master_link_status", "up");
+    client.check_all("PING => PONG\nGET key => \"value\"");
+}
+
 /// After a refusal with ERR, Redis would send SYNC, and could then wait forever for the end of the
 /// snapshot.
 #[test]

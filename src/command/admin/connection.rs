@@ -16,7 +16,7 @@ use crate::core::spec::flags::{ALLOW_BUSY, FAST, Flags, LOADING, NO_AUTH, NOSCRI
 use crate::core::spec::rules::{GatewayRule, MultiRule, SentinelRule};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::keyspace;
-use crate::dispatch::redact;
+use crate::dispatch::{redact, restrictions};
 use crate::pubsub;
 use crate::transaction;
 use larder_base::limits::LABEL_MAX_BYTES;
@@ -302,8 +302,11 @@ fn ping(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::ClusterDown);
     }
     // Health checks wait for PONG before they start the services that need the keys.
-    if cx.hub.persistence.has(Restriction::Loading) && !cx.session.is_internal() {
-        return Err(Error::Loading);
+    if cx.hub.persistence.is_restricted() && !cx.session.is_internal() {
+        if cx.hub.persistence.has(Restriction::Loading) {
+            return Err(Error::Loading);
+        }
+        restrictions::check_not_refused(cx.hub)?;
     }
     if cx.session.client.has(flag::PUBSUB) && cx.reply.proto() == Proto::Resp2 {
         cx.reply.array(2);

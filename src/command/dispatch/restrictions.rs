@@ -23,7 +23,7 @@ const WRITE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Checks a command, or for EXEC all commands of its transaction.
 ///
 /// # Errors
-/// LOADING, CLUSTERDOWN or READONLY, or the command must wait for the snapshot.
+/// LOADING, CLUSTERDOWN, READONLY or MASTERDOWN, or the command must wait for the snapshot.
 #[cold]
 pub(crate) fn check(
     worker: &WorkerLocal,
@@ -49,6 +49,9 @@ pub(crate) fn check(
         if !session.is_internal() && !is_held {
             check_loaded(hub, db, spec, args)?;
             check_writable(hub, spec)?;
+            if uses_data(spec) {
+                check_not_refused(hub)?;
+            }
             if spec.has(WRITE) && hub.persistence.has(Restriction::Loading) {
                 hub.retire_restart_file();
             }
@@ -77,11 +80,28 @@ pub(crate) fn check_writable(hub: &Hub, spec: &Spec) -> Result<(), Error> {
     }
 }
 
+/// Rejects a request while the primary refuses this replica, whose keys are then missing or
+/// outdated.
+///
+/// # Errors
+/// MASTERDOWN.
+pub(crate) fn check_not_refused(hub: &Hub) -> Result<(), Error> {
+    match hub.persistence.refusal() {
+        Some(why) => Err(Error::Custom(format!(
+            "MASTERDOWN Link with MASTER is down: {why}"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn uses_data(spec: &Spec) -> bool {
+    spec.has(READONLY) || spec.has(WRITE) || spec.has_keys()
+}
+
 /// While loading, admits only commands whose keys are all known and loaded. A missing key of a slot
 /// that is not complete may still come.
 fn check_loaded(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
-    let uses_data = spec.has(READONLY) || spec.has(WRITE) || spec.has_keys();
-    if !uses_data || !hub.persistence.has(Restriction::Loading) {
+    if !uses_data(spec) || !hub.persistence.has(Restriction::Loading) {
         return Ok(());
     }
     // Other nodes serve this node's slots by now. CLUSTERDOWN makes clients fetch the slot map, and

@@ -39,6 +39,9 @@ pub enum Restriction {
     Importing = 16,
     /// The configuration asks for more databases than the server has.
     MissingDatabases = 32,
+    /// A primary has refused this replica. [`Persistence::refusal`] says whether it is the present
+    /// one.
+    Refused = 64,
 }
 
 /// The state of snapshots and replication; see the module.
@@ -191,6 +194,8 @@ pub enum ImportPhase {
     Connecting,
     Snapshot,
     Streaming,
+    /// The source has refused the import for this reason. The attempts go on.
+    Refused(String),
     /// The import has stopped for this reason, and does not try again.
     Failed(String),
 }
@@ -274,6 +279,18 @@ impl Persistence {
             "the replication of {} has stopped: {why}",
             primary.host
         ))
+    }
+
+    /// The reason why the primary refuses this replica, if it does.
+    pub fn refusal(&self) -> Option<String> {
+        if !self.has(Restriction::Refused) {
+            return None;
+        }
+        let primary = self.status().primary.clone()?;
+        let ImportPhase::Refused(why) = primary.progress.phase.lock().clone() else {
+            return None;
+        };
+        Some(why)
     }
 
     /// Whether commands must check a [`Restriction`].

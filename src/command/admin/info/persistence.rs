@@ -173,7 +173,7 @@ fn primary_link(text: &mut InfoText, link: &PrimaryLink) {
     // Sentinel must not promote this server.
     text.field("slave_priority", 0);
     text.field("slave_read_only", 1);
-    if let ImportPhase::Failed(reason) = phase {
+    if let ImportPhase::Refused(reason) | ImportPhase::Failed(reason) = phase {
         text.field("master_link_error", one_line(&reason));
     }
 }

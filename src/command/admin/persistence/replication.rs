@@ -149,7 +149,7 @@ fn role(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         cx.reply.bulk_str(&primary.host);
         cx.reply.integer(primary.port.into());
         cx.reply.bulk_str(match *primary.progress.phase.lock() {
-            ImportPhase::Connecting | ImportPhase::Failed(_) => "connect",
+            ImportPhase::Connecting | ImportPhase::Refused(_) | ImportPhase::Failed(_) => "connect",
             ImportPhase::Snapshot => "sync",
             ImportPhase::Streaming => "connected",
         });
@@ -308,12 +308,13 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     {
         return Ok(());
     }
-    if status.receivers.len() >= RECEIVERS_MAX
-        || is_replica && status.receivers.iter().any(|other| other.is_replica)
-    {
+    if is_replica && status.receivers.iter().any(|other| other.is_replica) {
         return refuse(
-            "this server has a replica already, or sends too many snapshots: try again later",
+            "this server has a replica already, and serves only one: remove a replica, or use a cluster",
         );
+    }
+    if status.receivers.len() >= RECEIVERS_MAX {
+        return refuse("this server sends too many snapshots: try again later");
     }
     if !field_ttl_keys.is_empty() {
         let cure = "or remove these TTLs with HPERSIST";

@@ -1,4 +1,5 @@
-//! REPLICAOF: an import into this server. Clients get LOADING while it receives a snapshot.
+//! REPLICAOF: an import into this server. Clients get LOADING while it receives a snapshot, and
+//! MASTERDOWN while the primary refuses it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -142,11 +143,21 @@ impl ImportTarget for LocalTarget<'_> {
             self.hub.persistence.set(Restriction::Loading, false);
         }
     }
+
+    fn set_refused(&mut self, is_refused: bool) {
+        let persistence = &self.hub.persistence;
+        let was_refused = persistence.has(Restriction::Refused);
+        persistence.set(Restriction::Refused, is_refused);
+        if !was_refused && let Some(why) = persistence.refusal() {
+            tracing::warn!("this replica answers MASTERDOWN, because {why}");
+        }
+    }
 }
 
 impl Drop for LocalTarget<'_> {
     /// At a shutdown the keys stay marked as incomplete, so that they replace no snapshot.
     fn drop(&mut self) {
+        self.set_refused(false);
         if self.hub.shutdown_signal.requested().is_none() {
             self.end_snapshot();
         }

@@ -23,6 +23,13 @@ const LINE_MAX_BYTES: usize = 1024;
 const COPY_BYTES: usize = 64 * 1024;
 /// Length of the mark after a snapshot without a length.
 const END_MARK_BYTES: u64 = 40;
+/// Parts of the errors by which Redis and Larder only postpone a replica.
+const POSTPONEMENTS: [&str; 3] = ["-LOADING ", "Can't SYNC while", "try again later"];
+
+/// The source has answered PSYNC with this error, and will do so until an operator acts.
+#[derive(Debug, thiserror::Error)]
+#[error("the source refuses PSYNC: {0}")]
+pub struct Refusal(String);
 
 /// A place in the replication stream of a source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -77,6 +84,7 @@ impl<'a> ReplicationLink<'a> {
     }
 
     /// Asks for the stream after `known`. Returns its position, and whether a snapshot comes first.
+    /// The error may be a [`Refusal`].
     pub fn synchronize(
         &mut self,
         known: Option<&StreamPosition>,
@@ -108,10 +116,13 @@ impl<'a> ReplicationLink<'a> {
                 false,
             )),
             (["+CONTINUE"], Some(known)) => Ok((known, false)),
-            _ => bail!(
-                "the source refuses PSYNC: {}",
-                line.trim_start_matches('-').escape_default()
-            ),
+            _ => {
+                let reply = line.trim_start_matches('-').escape_default().to_string();
+                if POSTPONEMENTS.iter().any(|part| line.contains(part)) {
+                    bail!("the source postpones PSYNC: {reply}");
+                }
+                Err(Refusal(reply).into())
+            }
         }
     }
 

@@ -10,7 +10,7 @@ use anyhow::anyhow;
 
 use crate::redis::follow::copier::{Copier, TargetTooSmall};
 use crate::redis::follow::keys::KeyReader;
-use crate::redis::follow::source::{ReplicationLink, StreamPosition};
+use crate::redis::follow::source::{Refusal, ReplicationLink, StreamPosition};
 use crate::redis::follow::stream::{CommandStream, StreamMessage};
 use crate::redis::follow::target::ImportTarget;
 use larder_base::clock::Clock;
@@ -103,7 +103,7 @@ pub fn follow<T: ImportTarget>(
                 reason.context("a new snapshot is needed")
             }
         };
-        *progress.phase.lock() = ImportPhase::Connecting;
+        follower.note_failure(&reason);
         follower.failed_attempts += 1;
         if is_cancelled() || follower.failed_attempts >= options.attempts {
             return Err(reason);
@@ -121,6 +121,21 @@ pub fn follow<T: ImportTarget>(
 }
 
 impl<T: ImportTarget> Follower<'_, T> {
+    /// Sets the phase after a connection has failed. A refusal holds until the source accepts the
+    /// import, also if the source is away in between.
+    fn note_failure(&mut self, reason: &anyhow::Error) {
+        if reason.is::<Refusal>() {
+            *self.progress.phase.lock() = ImportPhase::Refused(reason.to_string());
+            self.copier.target().set_refused(true);
+            return;
+        }
+
+        let mut phase = self.progress.phase.lock();
+        if !matches!(*phase, ImportPhase::Refused(_)) {
+            *phase = ImportPhase::Connecting;
+        }
+    }
+
     /// Makes the next connection ask for a snapshot. Returns how often the pause before it doubles.
     fn start_over(&mut self) -> u32 {
         let now_ms = self.clock.wall_ms();
@@ -154,6 +169,7 @@ impl<T: ImportTarget> Follower<'_, T> {
         let (mut position, has_snapshot) = link
             .synchronize(self.position.as_ref())
             .map_err(Failure::Link)?;
+        self.copier.target().set_refused(false);
         if has_snapshot {
             self.position = None;
             position.db = self.copy_snapshot(&mut link)?;

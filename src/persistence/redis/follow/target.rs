@@ -57,4 +57,7 @@ pub trait ImportTarget {
     fn begin_snapshot(&mut self, is_first: bool) -> anyhow::Result<()>;
 
     fn end_snapshot(&mut self) {}
+
+    /// Learns whether the source has refused the last request for its changes.
+    fn set_refused(&mut self, _is_refused: bool) {}
 }
