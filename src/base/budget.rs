@@ -16,9 +16,12 @@ const PROGRAM_BYTES: u64 = 8 << 20;
 const ALLOWANCE_DIVISOR: i64 = 32;
 /// and at least this.
 const ALLOWANCE_MIN_BYTES: i64 = 256 << 10;
-/// Pinned keys, the databases 1 to 15 of a node and one request may each take this *share* of the
-/// limit.
+/// Pinned keys, the databases 1 to 15 of a node, and one request to a single server may each take
+/// this *share* of the limit.
 pub const SHARE_PERCENT: i64 = 50;
+/// In a cluster, one request may take the limit divided by this. Every node must be able to pass it
+/// on, also a full one with three copies for each key of its own.
+const CLUSTER_REQUEST_DIVISOR: i64 = 4;
 /// Free cells count as available up to the limit divided by this. Beyond that, writers defragment.
 const FREE_CELLS_DIVISOR: i64 = 64;
 /// One part in this many of the allocator's slabs may be free. Defragmentation works this many
@@ -163,6 +166,13 @@ impl Budget {
         self.limit / 100 * SHARE_PERCENT
     }
 
+    /// The most data that requests and replies in flight may displace: the share of what this node
+    /// can evict.
+    #[inline]
+    fn displaceable(&self) -> i64 {
+        (self.limit - self.copies).max(0) / 100 * SHARE_PERCENT
+    }
+
     /// The last eighth of the limit. A cache that leaves less free counts as full.
     #[inline]
     pub fn last_eighth(&self) -> i64 {
@@ -198,7 +208,7 @@ impl Budget {
     pub fn data_max(&self) -> i64 {
         let clients = self
             .clients
-            .min(self.margin() + self.in_flight.min(self.share()));
+            .min(self.margin() + self.in_flight.min(self.displaceable()));
         (self.limit + self.overdraft()).min(self.ceiling() - clients)
     }
 
@@ -353,9 +363,16 @@ impl Budget {
         }
     }
 
-    /// The most memory of one request, or of one reply.
-    pub fn request_max(&self) -> i64 {
-        self.share().max(self.margin())
+    /// The most memory of one request, or of one reply. It follows from the limit alone, so all
+    /// nodes with the same limit agree on it.
+    #[inline]
+    pub fn request_max(&self, is_clustered: bool) -> i64 {
+        let part = if is_clustered {
+            self.limit / CLUSTER_REQUEST_DIVISOR
+        } else {
+            self.share()
+        };
+        part.max(self.margin())
     }
 
     /// The limit for the Lua heap of a script. A running script can neither wait nor evict, so it
@@ -376,7 +393,7 @@ impl Budget {
     /// The most memory of all clients together if keys are evicted for them.
     #[inline]
     pub fn clients_max_by_eviction(&self) -> i64 {
-        self.margin() + self.share()
+        self.margin() + self.displaceable()
     }
 
     /// The bytes that clients may take until connections stop reading ahead. The last half of the
@@ -386,12 +403,6 @@ impl Budget {
         // The replies of writes are built without asking, so most of the free memory stays free for
         // that.
         self.margin() / 2 + self.free() / 4 - self.clients
-    }
-
-    /// The bytes that clients may take without asking until one of them is disconnected.
-    #[inline]
-    pub fn room_without_asking(&self) -> i64 {
-        self.margin() + self.free().min(self.share()) - self.clients
     }
 
     /// The part of the limit that the data does not take.
@@ -433,7 +444,15 @@ mod tests {
 
         #[test]
         fn only_requests_in_flight_evict_below_the_limit(budget in budgets()) {
-            prop_assert!(budget.data_max() >= budget.limit - budget.in_flight.min(budget.share()));
+            let evictable = (budget.limit - budget.copies).max(0);
+            prop_assert!(budget.data_max() >= budget.limit - budget.in_flight.min(evictable / 2));
+        }
+
+        #[test]
+        fn a_full_node_has_room_for_the_largest_request(budget in budgets(), replicas in 0..=3_i64) {
+            let copies = budget.limit / (replicas + 1) * replicas;
+            let budget = Budget { data: budget.limit, copies, ..budget };
+            prop_assert!(budget.request_max(replicas > 0) <= budget.clients_max_by_eviction());
         }
 
         #[test]

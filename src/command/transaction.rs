@@ -15,6 +15,7 @@ use crate::acl::check::{AclRequest, DenialContext};
 use crate::cache::rule_effects;
 use crate::core::context::Cx;
 use crate::core::registry::Command;
+use crate::core::reply_memory::NO_ROOM;
 use crate::core::session::{ReplyMode, Session, Transaction, WatchedKey};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{
@@ -275,6 +276,10 @@ fn check_memory(cx: &mut Cx<'_>, transaction: &Transaction, has_script: bool) ->
     }
 }
 
+/// The reply to each command behind one whose reply did not fit.
+const NOT_RUN: Error =
+    Error::Fixed("OOM not run, because the reply to EXEC has reached 'maxmemory-clients'.");
+
 /// Runs the commands of a transaction under the locks of all its shards.
 fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error> {
     cx.data.keeps_locks = true;
@@ -284,55 +289,83 @@ fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     }
     let start = cx.reply.mark();
     cx.reply.array(transaction.queue.len());
-    let is_read = transaction
-        .queue
-        .iter()
-        .all(|(command, _)| command.spec.has(READONLY) && command.spec.script.is_none());
-    cx.reply.set_is_read(is_read);
     let replies_on = cx.session.reply_mode == ReplyMode::On;
-    for (command, args) in &transaction.queue {
-        let mark = cx.reply.mark();
-        let is_silent = replies_on && cx.session.reply_mode == ReplyMode::Off;
-        let context = DenialContext {
-            name: "multi",
-            command: cx.command,
-        };
-        let request = AclRequest {
-            command,
-            args: args.as_args(),
-            context,
-        };
-        match acl::check::check(cx.hub, cx.worker, cx.session, request) {
-            Ok(()) => run::run_queued(cx, command, args.as_args()),
-            Err(error) => cx.reply.error(&Error::Custom(format!(
-                "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. \
-                 This command is no longer allowed for the following reason: {}",
-                error.to_string().trim_start_matches("NOPERM ")
-            ))),
-        }
-        if is_silent {
-            keep_pushes(cx, mark);
-        }
+    let mut queue = transaction.queue.iter().peekable();
+
+    // Until its first other command, the transaction can be repeated or refused as a whole.
+    cx.reply.set_is_read(true);
+    while let Some((command, args)) =
+        queue.next_if(|(command, _)| command.spec.has(READONLY) && command.spec.script.is_none())
+    {
+        run_if_permitted(cx, command, args.as_args());
         // Without a write, the values that the reply shares are all in the store.
-        if !is_read
-            || cx
-                .reply
-                .limit_bytes()
-                .is_some_and(|limit| cx.reply.memory_bytes() > limit)
+        if cx
+            .reply
+            .limit_bytes()
+            .is_some_and(|limit| cx.reply.memory_bytes() > limit)
         {
             cx.reply.enforce_limit(start);
         }
-        if let Err(error) = locks::check_slot_kept(cx) {
-            cx.reply.truncate_to(start);
-            return Err(error);
-        }
+        locks::check_slot_kept(cx).inspect_err(|_| cx.reply.truncate_to(start))?;
     }
     // The transaction and its watched keys must stay for a retry, so this cannot be left to the
     // caller.
     if cx.reply.is_truncated() {
-        cx.claim_reply_memory(start)
-    } else {
-        Ok(())
+        return Err(cx.claim_reply_memory(start));
+    }
+    if queue.peek().is_some() && cx.reply.exceeds_limit() {
+        cx.reply.truncate_to(start);
+        return Err(NO_ROOM);
+    }
+
+    cx.reply.set_is_read(false);
+    let mut is_full = false;
+    for (command, args) in queue {
+        let mark = cx.reply.mark();
+        let is_silent = replies_on && cx.session.reply_mode == ReplyMode::Off;
+        let earlier_changes = cx.data.dirty;
+        if is_full {
+            // This command could delete what the client has failed to read.
+            cx.reply.error(&NOT_RUN);
+        } else {
+            run_if_permitted(cx, command, args.as_args());
+            is_full = cx.reply.exceeds_limit();
+            if is_full {
+                cx.reply.take_back(mark);
+                cx.reply.error(&cx.reply_error(earlier_changes));
+            }
+        }
+        if is_silent {
+            keep_pushes(cx, mark);
+        }
+        locks::check_slot_kept(cx).inspect_err(|_| cx.reply.truncate_to(start))?;
+    }
+    // The errors must not cost the client the replies before them.
+    if is_full && cx.reply.exceeds_limit() {
+        cx.reply.set_limit(cx.reply.pending_bytes());
+    }
+    Ok(())
+}
+
+/// Runs a queued command, unless its user has lost the permission since.
+#[inline]
+fn run_if_permitted(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) {
+    let context = DenialContext {
+        name: "multi",
+        command: cx.command,
+    };
+    let request = AclRequest {
+        command,
+        args,
+        context,
+    };
+    match acl::check::check(cx.hub, cx.worker, cx.session, request) {
+        Ok(()) => run::run_queued(cx, command, args),
+        Err(error) => cx.reply.error(&Error::Custom(format!(
+            "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. \
+             This command is no longer allowed for the following reason: {}",
+            error.to_string().trim_start_matches("NOPERM ")
+        ))),
     }
 }
 

@@ -19,6 +19,7 @@ use crate::secret::{Lines, Secret};
 use crate::types::{
     BindAddress, FileMode, Fixed, MemoryLimit, NodeName, OutputLimits, Percentiles, Value,
 };
+use larder_base::budget::Budget;
 use larder_base::format::FormatLevels;
 use larder_base::limits::{
     BACKLOG_MAX_BYTES, BULK_LIMIT_MIN, CLUSTER_HASH_SHARDS_MAX, CLUSTER_NODES_MAX, DATABASES_MAX,
@@ -584,6 +585,18 @@ impl Config {
     #[inline]
     pub fn clients_limit_bytes(&self) -> u64 {
         self.maxmemory_clients.bytes(self.maxmemory.bytes())
+    }
+
+    /// The most bytes of one request, or of one reply; 0 for no limit.
+    #[inline]
+    pub fn request_limit_bytes(&self) -> u64 {
+        let maxmemory_bytes = self.maxmemory.bytes();
+        if self.maxmemory_clients != ClientsLimit::Auto || maxmemory_bytes == 0 {
+            return self.maxmemory_clients.bytes(maxmemory_bytes);
+        }
+        Budget::of(maxmemory_bytes)
+            .request_max(self.is_clustered())
+            .cast_unsigned()
     }
 
     /// The part of `maxmemory-clients` for cached scripts, and again for tracked keys; 0 for no

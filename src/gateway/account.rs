@@ -2,24 +2,32 @@
 //! from their first bytes until the connection has them. It is part of the client's share of
 //! `maxmemory-clients`.
 //!
-//! A reply that does not fit is dropped while it arrives, and its request gets an error. So the
-//! link stays usable for the other clients. Short replies always fit.
+//! The node that builds a reply keeps it within the bound for one reply. The gateway makes room for
+//! a long one as it does for a long request. A reply that finds none is dropped while it arrives,
+//! and its request gets an error. So the link stays usable for the other clients.
 
+use std::cell::RefCell;
 use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use larder_base::limits::READ_BYTES;
+use larder_config::Config;
+use larder_config::store::ConfigReader;
 use larder_hub::Hub;
 use larder_hub::clients::{Client, flag};
+use larder_resp::reply::Reply;
 
 /// Replies up to this length are never dropped, so a client always learns the result of a write.
-pub(crate) const SHORT_REPLY_BYTES: usize = 1024;
+const SHORT_REPLY_BYTES: usize = 1024;
 
 /// The client that pays for some memory.
 pub(crate) struct Account {
     hub: Arc<Hub>,
     client: Arc<Client>,
+    /// Replies arrive in the tasks of upstreams, which have no access to the worker's snapshot.
+    config: RefCell<ConfigReader>,
 }
 
 impl Account {
@@ -27,7 +35,15 @@ impl Account {
         Rc::new(Self {
             hub: Arc::clone(hub),
             client: Arc::clone(client),
+            config: RefCell::new(hub.config.reader()),
         })
+    }
+
+    /// Passes the present configuration to `read`. It takes a lock only after a change.
+    fn with_config<T>(&self, read: impl FnOnce(&Config) -> T) -> T {
+        let mut config = self.config.borrow_mut();
+        config.refresh();
+        read(config.snapshot())
     }
 
     /// The sum of all charges.
@@ -35,43 +51,44 @@ impl Account {
         self.client.gateway_bytes.load(Ordering::Relaxed)
     }
 
-    /// The longest further reply that fits. Replies that will be copied may fill only half of the
-    /// limit.
-    pub(crate) fn room_bytes(&self, is_copied: bool) -> usize {
-        if self.client.is_killed() {
-            return SHORT_REPLY_BYTES;
+    /// The bound for one reply; 0 for none.
+    pub(crate) fn reply_limit_bytes(&self) -> usize {
+        if self.client.has(flag::NO_EVICT) {
+            return 0;
         }
-        let limit_bytes = self.hub.forwarded_limit_bytes(&self.hub.config.load());
-        if limit_bytes == 0 || self.client.has(flag::NO_EVICT) {
-            return usize::MAX;
-        }
-        let max_bytes = if is_copied {
-            limit_bytes / 2
-        } else {
-            limit_bytes
-        };
-        max_bytes
-            .saturating_sub(self.bytes())
-            .max(SHORT_REPLY_BYTES)
+        self.with_config(Config::request_limit_bytes) as usize
     }
 
-    /// As [`Self::room_bytes`], for a reply of this node. That is built at once, before any other
-    /// client can give way.
-    pub(crate) fn local_room_bytes(&self, is_copied: bool) -> usize {
-        let room_bytes = self.room_bytes(is_copied);
-        if !is_copied || room_bytes == usize::MAX {
-            return room_bytes;
+    /// Makes room for further bytes of replies, and for a copy of all of them if they will be
+    /// copied. That may evict keys, this client or others. Returns false if the bytes must be
+    /// dropped. The caller holds no lock.
+    pub(crate) fn make_room(&self, bytes: usize, is_copied: bool) -> bool {
+        if bytes <= SHORT_REPLY_BYTES {
+            return true;
         }
-        room_bytes
-            .min(self.hub.reply_limit_bytes(&self.hub.config.load()) / 2)
-            .max(SHORT_REPLY_BYTES)
+        let held_bytes = self.bytes();
+        let copy_bytes = if is_copied { held_bytes + bytes } else { 0 };
+        let limit_bytes = self.reply_limit_bytes();
+
+        // Ordinary replies must not touch the sum that all workers share.
+        let is_ordinary = bytes <= READ_BYTES && held_bytes + bytes + copy_bytes <= limit_bytes;
+        let has_room = is_ordinary || limit_bytes == 0 || self.reserve(bytes + copy_bytes);
+        has_room && !self.client.is_killed()
+    }
+
+    #[cold]
+    fn reserve(&self, bytes: usize) -> bool {
+        // A client that has been evicted must cost no more keys.
+        let has_room = !self.client.is_killed()
+            && self.with_config(|config| self.hub.reserve_for_client(&self.client, bytes, config));
+        self.client.reserved_bytes.store(0, Ordering::Relaxed);
+        has_room
     }
 
     /// Updates the client's share at once, which may evict it or others. Otherwise its connection
     /// does that when it waits. The caller holds no lock.
     pub(crate) fn report(&self) {
-        self.hub
-            .count_client_memory(&self.client, &self.hub.config.load());
+        self.with_config(|config| self.hub.count_client_memory(&self.client, config));
     }
 }
 
@@ -80,6 +97,8 @@ impl Account {
 pub(crate) struct Charge {
     account: Option<Rc<Account>>,
     bytes: usize,
+    /// See [`Client::gateway_shared_bytes`].
+    shared_bytes: usize,
 }
 
 impl Charge {
@@ -98,6 +117,37 @@ impl Charge {
             .gateway_bytes
             .fetch_add(bytes, Ordering::Relaxed);
     }
+
+    /// The bytes that it counts.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Counts what `append` adds to an output that must wait, and returns its length. Values and
+    /// messages that clients share count once, as they do in the output of a connection.
+    pub(crate) fn add_output(
+        &mut self,
+        account: &Rc<Account>,
+        output: &mut Reply,
+        append: impl FnOnce(&mut Reply),
+    ) -> usize {
+        let length_before = output.pending_bytes();
+        let memory_before = output.memory_bytes();
+        append(output);
+        output.lend_stored(|value| account.hub.clients.memory.lent_values.lend(value));
+
+        let length = output.pending_bytes() - length_before;
+        let memory_bytes = output.memory_bytes() - memory_before;
+        self.add(account, memory_bytes);
+        if length > memory_bytes {
+            self.shared_bytes += length - memory_bytes;
+            account
+                .client
+                .gateway_shared_bytes
+                .fetch_add(length - memory_bytes, Ordering::Relaxed);
+        }
+        length
+    }
 }
 
 impl Drop for Charge {
@@ -107,6 +157,12 @@ impl Drop for Charge {
                 .client
                 .gateway_bytes
                 .fetch_sub(self.bytes, Ordering::Relaxed);
+            if self.shared_bytes != 0 {
+                account
+                    .client
+                    .gateway_shared_bytes
+                    .fetch_sub(self.shared_bytes, Ordering::Relaxed);
+            }
         }
     }
 }

@@ -6,7 +6,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-use crate::account::{Account, Charge, PartReply, SHORT_REPLY_BYTES};
+use crate::account::{Account, Charge, PartReply};
 use larder_base::limits::{GATEWAY_REPLY_RESET_BYTES, GATEWAY_REPLY_ROOM_BYTES};
 use larder_command::core::link::{REPLY_TOO_LARGE, Refusal};
 
@@ -43,9 +43,9 @@ impl ReplyNotifier {
         })
     }
 
-    /// The longest further reply that the client has room for.
-    pub(crate) fn room_bytes(&self) -> usize {
-        self.account.room_bytes(self.copies_replies.get())
+    /// See [`Account::make_room`].
+    pub(crate) fn make_room(&self, bytes: usize) -> bool {
+        self.account.make_room(bytes, self.copies_replies.get())
     }
 
     /// Prepares for the client's next pipeline, when no request is pending.
@@ -159,11 +159,15 @@ impl UpstreamCall {
 
     /// Counts the `bytes` of an incomplete reply. Returns false if the reply must be dropped.
     pub(crate) fn count_arrived(self: &Rc<Self>, bytes: usize) -> bool {
-        drop(self.arrived.take());
+        let mut arrived = self.arrived.take();
+        let further_bytes = bytes.saturating_sub(arrived.bytes());
         // A client that has left no longer holds the call.
-        let is_kept = Rc::strong_count(self) > 1 && bytes <= self.notifier.room_bytes();
+        let is_kept = Rc::strong_count(self) > 1 && self.notifier.make_room(further_bytes);
         if is_kept {
-            self.arrived.set(Charge::new(&self.notifier.account, bytes));
+            arrived.add(&self.notifier.account, further_bytes);
+            self.arrived.set(arrived);
+        } else {
+            drop(arrived);
         }
         self.notifier.account.report();
         is_kept
@@ -171,9 +175,12 @@ impl UpstreamCall {
 
     /// Completes the request with a reply, or with an error if the client has no room for it.
     pub(crate) fn complete_with(&self, reply: Cow<'_, [u8]>) {
-        drop(self.arrived.take());
-        let reply = if reply.len() <= SHORT_REPLY_BYTES || reply.len() <= self.notifier.room_bytes()
-        {
+        let arrived = self.arrived.take();
+        let has_room = self
+            .notifier
+            .make_room(reply.len().saturating_sub(arrived.bytes()));
+        drop(arrived);
+        let reply = if has_room {
             PartReply::new(&self.notifier.account, reply.into_owned())
         } else {
             PartReply::short(format!("-{REPLY_TOO_LARGE}\r\n"))

@@ -51,11 +51,7 @@ pub(crate) fn run_locally(
         link.script_user = user.map(|user| user.name.as_str().into());
     }
     let mut reply = Reply::new(proto);
-    reply.set_limit(
-        notifier
-            .account
-            .local_room_bytes(notifier.copies_replies.get()),
-    );
+    reply.set_limit(notifier.account.reply_limit_bytes());
     let mut scanner = Scanner::new();
     let limits = RequestLimits::new(REQUEST_MAX_BYTES, true);
     let mut at = 0;
@@ -85,7 +81,8 @@ pub(crate) fn run_locally(
         }
         at += consumed_bytes;
         let may_have_messages = session.client.has(flag::TRACKING | flag::PUBSUB);
-        if reply.exceeds_limit() {
+        // The values that the reply shares with the store are copied below.
+        if reply.exceeds_limit() || !notifier.make_room(reply.pending_bytes()) {
             if may_have_messages {
                 // The client must not miss the messages behind the reply without notice.
                 context

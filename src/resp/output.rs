@@ -41,6 +41,8 @@ enum Owner {
     Store,
     /// As `Store`, after [`Output::lend_stored`].
     Lender,
+    /// It counts once for all clients that receive it.
+    Recipients,
 }
 
 impl SharedSegment {
@@ -66,7 +68,7 @@ pub struct Output {
     shared_head: usize,
     /// Unsent bytes of shared values.
     shared_pending: usize,
-    /// Length of the shared values that belong to the store.
+    /// Length of the shared values that are counted elsewhere, mostly by the store.
     stored_bytes: usize,
     /// Shared values sent since the connection began.
     shared_dropped: u64,
@@ -221,8 +223,8 @@ impl Output {
         self.copied.capacity() + self.shared_pending
     }
 
-    /// The memory of the output, without the values of the store. Sent bytes count until their
-    /// buffer is freed.
+    /// The memory of the output, without the values that are counted elsewhere. Sent bytes count
+    /// until their buffer is freed.
     pub fn memory_bytes(&self) -> usize {
         let shared_bytes = self.shared_pending + self.shared_head - self.stored_bytes;
         self.copied.len() + shared_bytes + self.shared.len() * size_of::<SharedSegment>()
@@ -383,6 +385,12 @@ impl Output {
         self.push_segment(bytes, Owner::Store);
     }
 
+    /// As [`Self::append_shared`], for a message that counts once for all its recipients.
+    pub(crate) fn append_message(&mut self, bytes: Bytes) {
+        self.stored_bytes += bytes.len();
+        self.push_segment(bytes, Owner::Recipients);
+    }
+
     fn push_segment(&mut self, bytes: Bytes, owner: Owner) {
         self.shared_pending += bytes.len();
         self.shared.push_back(SharedSegment {
@@ -392,7 +400,8 @@ impl Output {
         });
     }
 
-    /// Replaces each value of the store, once, by the same bytes from `lend`.
+    /// Replaces each value of the store by the same bytes from `lend`. That happens once, and again
+    /// after the value was [appended](Self::append) to another output.
     pub fn lend_stored(&mut self, mut lend: impl FnMut(Bytes) -> Bytes) {
         if self.stored_bytes == 0 {
             return;
@@ -455,11 +464,14 @@ impl Output {
         self.errors.extend(other.errors.iter().map(|at| base + at));
         self.shared_pending += other.shared_pending;
         self.stored_bytes += other.stored_bytes;
-        self.shared
-            .extend(other.shared.into_iter().map(|segment| SharedSegment {
-                at: base + segment.at,
-                ..segment
-            }));
+        for mut segment in other.shared {
+            segment.at += base;
+            // `lend_stored` stops at the last lent value, and earlier ones may not be lent yet.
+            if segment.owner == Owner::Lender {
+                segment.owner = Owner::Store;
+            }
+            self.shared.push_back(segment);
+        }
     }
 
     /// Inserts `header` at `mark`. Moves the bytes behind it if they are few, otherwise inserts the

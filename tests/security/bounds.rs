@@ -316,19 +316,14 @@ fn a_reply_is_bounded_while_it_is_built() {
             .chain(std::iter::repeat_n("a", 100_000))
             .collect::<Vec<_>>(),
     );
-    let docs = [
-        b"MULTI\r\n".to_vec(),
-        b"INFO\r\nCOMMAND DOCS\r\n".repeat(500),
-        b"SET last 1\r\nEXEC\r\n".to_vec(),
-    ];
     let with_misses = encode(
         &["MGET"]
             .into_iter()
             .chain(["a", "b"].repeat(50_000))
             .collect::<Vec<_>>(),
     );
-    for read in [mget, with_misses] {
-        client.send_raw(&read);
+    for read in [&mget, &with_misses] {
+        client.send_raw(read);
         assert!(
             client
                 .receive()
@@ -336,16 +331,13 @@ fn a_reply_is_bounded_while_it_is_built() {
                 .starts_with("-OOM the reply would exceed 'maxmemory-clients'")
         );
     }
-    let mut hostile = server.connect();
-    hostile.send_raw(&docs.concat());
-    while let Ok(reply) = hostile.try_receive() {
-        assert!(
-            ["OK", "QUEUED"].contains(&reply.to_string().as_str()),
-            "no part of the reply is sent"
-        );
-    }
-    assert_eq!(info(&server, "evicted_clients"), 1);
-    client.check("GET last", "\"1\"");
+    // After its write, a transaction cannot be refused as a whole.
+    client.check_all("MULTI => OK\nSET first 1 => QUEUED");
+    client.send_raw(&mget);
+    client.expect("QUEUED");
+    let reply = client.line("EXEC").to_string();
+    assert!(reply.starts_with("[OK, -OOM the reply"), "{reply:.200}");
+    assert_eq!(info(&server, "evicted_clients"), 0);
     let script = "local keys = {} for at = 1, 7000 do keys[at] = 'a' end return redis.pcall('mget', unpack(keys))";
     assert!(
         client

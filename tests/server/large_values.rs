@@ -4,7 +4,8 @@
 use support::client::{Client, encode};
 use support::documents::count;
 use support::full_cache::{
-    assert_promised_peak, fill, read_and_write_large_values, read_in_one_pipeline,
+    DRAINS, assert_promised_peak, drain_large_list, fill, read_and_write_large_values,
+    read_in_one_pipeline, receive_one_large_message,
 };
 use support::server::{Server, wait_until};
 
@@ -23,7 +24,7 @@ fn start_full(maxmemory: &str) -> Server {
 #[test]
 fn many_readers_and_writers_of_large_values_are_served() {
     let server = start_full("512mb");
-    read_and_write_large_values(server.address());
+    read_and_write_large_values(server.address(), 20);
     assert_promised_peak(&mut server.connect());
 }
 
@@ -133,6 +134,119 @@ fn readers_of_one_large_value_are_not_charged_for_it() {
     for reader in &mut readers {
         assert_eq!(reader.receive().text().len(), 10 * MEGABYTE);
     }
+}
+
+#[test]
+fn a_message_counts_once_for_all_its_recipients() {
+    let server = Server::start(&["--maxmemory", "64mb"]);
+    let mut sender = server.connect();
+    sender.check("CONFIG SET notify-keyspace-events E$", "OK");
+    for (subscription, request) in [
+        ("SUBSCRIBE news", ["PUBLISH", "news"].as_slice()),
+        ("SUBSCRIBE __keyevent@0__:incrby", &["INCR"]),
+        ("CLIENT TRACKING ON BCAST", &["INCR"]),
+        ("MONITOR", &["EXISTS"]),
+    ] {
+        receive_one_large_message(server.address(), subscription, &mut sender, request);
+    }
+    assert_eq!(count(&mut sender, "evicted_clients"), 0);
+}
+
+#[test]
+fn unread_messages_cost_their_subscribers_and_no_keys() {
+    const SUBSCRIBERS: usize = 20;
+    let server = start_full("64mb");
+    let mut publisher = server.connect();
+    let keys = publisher.line("DBSIZE").integer();
+    let _deaf = [(); SUBSCRIBERS].map(|()| {
+        let mut client = server.connect();
+        client.line("SUBSCRIBE news");
+        client
+    });
+
+    let message = "x".repeat(100_000);
+    while publisher.cmd(&["PUBLISH", "news", &message]).integer() > 0 {}
+
+    // Their own limit of 32 MB is above the margin, and would not count here.
+    assert_eq!(count(&mut publisher, "evicted_clients"), SUBSCRIBERS);
+    assert!(publisher.line("DBSIZE").integer() >= keys - 8);
+    wait_until("the messages are freed", || {
+        count(&mut publisher, "mem_ledger_clients") < MEGABYTE
+    });
+}
+
+#[test]
+fn a_full_cache_delivers_the_list_that_it_drains() {
+    for requests in DRAINS {
+        let server = start_full("70mb");
+        drain_large_list(&mut server.connect(), requests);
+    }
+}
+
+#[test]
+fn nothing_is_removed_for_a_reply_that_can_never_fit() {
+    const NO_ROOM: &str = "-OOM the reply would exceed 'maxmemory-clients'";
+    let server = Server::start(&["--maxmemory-clients", "8mb", "--lua-memory-limit", "8mb"]);
+    let mut client = server.connect();
+    let fields: Vec<String> = (0..100).map(|number| number.to_string()).collect();
+    for field in &fields {
+        let element = field.clone() + &"x".repeat(100_000);
+        client.cmd(&["RPUSH", "list", &element]);
+        client.cmd(&["SADD", "set", &element]);
+        client.cmd(&["ZADD", "zset", "1", &element]);
+        client.cmd(&["HSET", "hash", field, &element]);
+    }
+    client.check("SETRANGE string 9999999 x", "10000000");
+
+    let hgetdel = format!("HGETDEL hash FIELDS 100 {}", fields.join(" "));
+    let pops = [
+        "LPOP list 100",
+        "BLMPOP 0 1 list RIGHT COUNT 99",
+        "SPOP set 100",
+        "SPOP set 99",
+        "ZPOPMIN zset 100",
+        &hgetdel,
+    ];
+    for pop in pops {
+        let reply = client.line(pop).to_string();
+        assert!(reply.starts_with(NO_ROOM), "{pop}: {reply:.200}");
+    }
+
+    // A transaction that has changed nothing yet fails as a whole.
+    client.check_all("MULTI => OK\nLRANGE list 0 -1 => QUEUED\nDEL list => QUEUED");
+    assert!(client.line("EXEC").to_string().starts_with(NO_ROOM));
+
+    // Any other one keeps its earlier replies, and ends at the one that does not fit.
+    let others = [
+        "LRANGE list 0 -1",
+        "GETDEL string",
+        "GETSET string x",
+        "SET string x GET",
+    ];
+    for line in pops.into_iter().chain(others) {
+        client.check_all("RPUSH jobs first => 1\nMULTI => OK\nLPOP jobs => QUEUED");
+        client.check(line, "QUEUED");
+        client.check("DEL list", "QUEUED");
+        let reply = client.line("EXEC");
+        let [job, refused, skipped] = reply.items() else {
+            panic!("{line}: another number of replies");
+        };
+        assert_eq!(job.text(), "first");
+        assert!(refused.to_string().starts_with(NO_ROOM), "{line}");
+        assert!(skipped.to_string().starts_with("-OOM not run"), "{line}");
+    }
+
+    let script = "return redis.call('LPOP', KEYS[1], 100)";
+    let reply = client.cmd(&["EVAL", script, "1", "list"]).to_string();
+    assert!(reply.contains("lua-memory-limit"), "{reply:.200}");
+
+    client.check_all(
+        "LLEN list => 100
+         SCARD set => 100
+         ZCARD zset => 100
+         HLEN hash => 100
+         STRLEN string => 10000000",
+    );
 }
 
 #[test]

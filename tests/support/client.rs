@@ -6,7 +6,7 @@
 use super::frame::Frame;
 use super::line;
 use super::reply_schema;
-use socket2::SockRef;
+use socket2::{Domain, SockRef, Socket, Type};
 use std::collections::VecDeque;
 use std::io::{BufReader, ErrorKind, Result, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -16,6 +16,8 @@ use std::time::Duration;
 pub const REPLY_LIMIT: Duration = Duration::from_secs(30);
 /// Longest wait for a connection.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+/// The payload of a TCP segment in a packet of 1,500 bytes.
+const ETHERNET_SEGMENT_BYTES: u32 = 1460;
 
 pub struct Client {
     stream: TcpStream,
@@ -32,7 +34,19 @@ pub struct Client {
 impl Client {
     /// Connects; errors are those of the socket.
     pub fn connect(address: SocketAddr) -> Result<Client> {
-        let stream = TcpStream::connect_timeout(&address, CONNECT_LIMIT)?;
+        Self::over(TcpStream::connect_timeout(&address, CONNECT_LIMIT)?)
+    }
+
+    /// Connects with the segments of a real network. With those of loopback, the kernel takes
+    /// megabytes of replies at once, which then are no memory of the server.
+    pub fn connect_with_small_segments(address: SocketAddr) -> Result<Client> {
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+        socket.set_tcp_mss(ETHERNET_SEGMENT_BYTES)?;
+        socket.connect_timeout(&address.into(), CONNECT_LIMIT)?;
+        Self::over(socket.into())
+    }
+
+    fn over(stream: TcpStream) -> Result<Client> {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(REPLY_LIMIT))?;
         stream.set_write_timeout(Some(REPLY_LIMIT))?;

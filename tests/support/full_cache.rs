@@ -54,13 +54,68 @@ pub fn read_in_one_pipeline(client: &mut Client, requests: usize) {
     }
 }
 
-/// Twenty clients read one value of 10 MB at once, and then eight write such values.
-pub fn read_and_write_large_values(address: SocketAddr) {
+/// Writes a list of 25 MB, and drains it with `requests`, whose last reply must have all of it.
+pub fn drain_large_list(client: &mut Client, requests: &[&str]) {
+    const ELEMENTS: usize = 2500;
+    let element = noise(0, 10_000);
+    let push = [vec!["RPUSH", "list"], vec![&element; 100]].concat();
+    while client.cmd(&push).integer() < ELEMENTS as i64 {}
+
+    for request in requests {
+        client.send_line(request);
+    }
+    for _ in 1..requests.len() {
+        client.reply();
+    }
+    let reply = client.reply();
+    let elements = match reply.items() {
+        [Frame::Array(elements), _deleted] => elements,
+        elements => elements,
+    };
+    assert_eq!(elements.len(), ELEMENTS);
+    client.check("EXISTS list", "0");
+}
+
+/// The usual ways to take all elements of a list.
+pub const DRAINS: [&[&str]; 2] = [
+    &["MULTI", "LRANGE list 0 -1", "DEL list", "EXEC"],
+    &["LPOP list 100000"],
+];
+
+/// A hundred clients send `subscription`, and each must get the message of 1 MB that `request` of
+/// `sender` causes. The message is the last argument of that request.
+pub fn receive_one_large_message(
+    address: SocketAddr,
+    subscription: &str,
+    sender: &mut Client,
+    request: &[&str],
+) {
+    let subscribe = |_| {
+        let client = Client::connect_with_small_segments(address).expect("a connection");
+        let mut client = client.hello3();
+        client.send_line(subscription);
+        assert!(!client.receive().is_error());
+        client
+    };
+    let mut recipients: Vec<Client> = (0..100).map(subscribe).collect();
+
+    let message = "x".repeat(MEGABYTE);
+    assert!(!sender.cmd(&[request, &[&message]].concat()).is_error());
+    for recipient in &mut recipients {
+        // A monitor first sees the other recipients connect.
+        while recipient.last_raw().len() < MEGABYTE {
+            recipient.receive();
+        }
+    }
+}
+
+/// So many clients read one value of 10 MB at once, and then eight write such values.
+pub fn read_and_write_large_values(address: SocketAddr, readers: usize) {
     let connect = || Client::connect(address).expect("a connection");
     let value = &noise(0, 10 * MEGABYTE);
     assert_eq!(connect().cmd(&["SET", "large", value]).text(), "OK");
 
-    let mut readers = [(); 20].map(|()| connect());
+    let mut readers: Vec<Client> = (0..readers).map(|_| connect()).collect();
     for reader in &mut readers {
         reader.send_line("GET large");
     }

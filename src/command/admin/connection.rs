@@ -232,7 +232,7 @@ fn switch_protocol(cx: &mut Cx<'_>, protocol: Proto) {
     let number = if protocol == Proto::Resp3 { 3 } else { 2 };
     let client = Arc::clone(&cx.session.client);
     let out = pubsub::push_reply(cx.session, cx.reply);
-    client.set_protocol(number, |frame| out.raw_shared(frame));
+    client.set_protocol(number, |frame| out.raw_message(frame));
     cx.reply.set_proto(protocol);
 }
 

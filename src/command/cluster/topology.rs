@@ -62,7 +62,7 @@ pub(super) fn slots(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
             write_slots(reply, &view.table, network, has_replicas)
         })
     });
-    cx.reply.raw_shared(cached.clone());
+    cx.reply.raw_stored(cached.clone());
     Ok(())
 }
 
@@ -88,7 +88,7 @@ pub(super) fn shards(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
             write_shards(reply, &view.table, network, &[])
         })
     });
-    cx.reply.raw_shared(cached.clone());
+    cx.reply.raw_stored(cached.clone());
     Ok(())
 }
 

@@ -8,7 +8,7 @@
 //! - `subscriptions`, `pending_wait` and `replicated_writes`: parts of that state.
 //! - `context`: the context of a running command.
 //! - `data` and `locked_shards`: the keys that it sees, and the locks that it holds.
-//! - `reply_memory`: takes back the reply of a read that finds no memory.
+//! - `reply_memory`: takes back a reply that finds no memory.
 //! - `hot_keys`: the keys whose reads need no exclusive lock.
 //! - `cover`: a node's share of a command on all slots of the cluster.
 //! - `link`: the protocol on a link from a node's gateway, and the state of that link.

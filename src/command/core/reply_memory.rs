@@ -1,10 +1,14 @@
-//! The memory of a read's reply. Its size is known only afterwards, and no key can be evicted under
-//! the read's locks. So a long reply is only measured at first. Its connection then makes room, and
-//! repeats the read.
+//! The memory of a reply. Its size is known only afterwards, and no key can be evicted under the
+//! command's locks. So a long reply is only measured at first. Its connection then makes room, and
+//! repeats the request.
+//!
+//! That is possible as long as the request has changed nothing. So a command that returns what it
+//! removes writes its reply first, and removes nothing unless the reply has fitted.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::core::context::Cx;
+use crate::core::link::REPLY_TOO_LARGE;
 use crate::core::session::ReplyMemory;
 use larder_base::limits::READ_MIN_BYTES;
 use larder_resp::error::Error;
@@ -15,17 +19,46 @@ pub(crate) const NO_ROOM: Error = Error::Fixed(
 );
 
 impl Cx<'_> {
-    /// Takes back the truncated reply that begins at `start`, if it is that of a read.
-    ///
-    /// # Errors
-    /// The reply is removed. The request is marked for a retry, unless it can never fit.
-    #[cold]
-    pub(crate) fn claim_reply_memory(&mut self, start: OutputMark) -> Result<(), Error> {
-        if !self.reply.is_repeatable() {
-            return Ok(());
+    /// Begins the reply of a command that removes the elements which it returns, and returns its
+    /// start. The command must change nothing unless
+    /// [`enforce_limit`](larder_resp::reply::Reply::enforce_limit) keeps the reply.
+    #[inline]
+    pub(crate) fn begin_removal(&mut self) -> OutputMark {
+        // A transaction or script cannot be repeated for one of its commands.
+        self.reply.set_is_read(!self.data.keeps_locks);
+        self.reply.mark()
+    }
+
+    /// Whether the string that was written since `start` will reach the client, so that it may be
+    /// removed. If not, the reply is truncated, and the command must change nothing.
+    pub(crate) fn has_string_fitted(&mut self, start: OutputMark) -> bool {
+        // A long string is not copied. So its length counts only where it will be, or where many
+        // strings add up.
+        if self.data.keeps_locks || self.session.link().is_some() {
+            self.reply.enforce_limit(start);
         }
+        !self.reply.is_truncated()
+    }
+
+    /// The error in place of a reply that does not fit. Before its command, the request had made
+    /// `earlier_changes`.
+    pub(crate) fn reply_error(&self, earlier_changes: u64) -> Error {
+        if self.data.dirty == earlier_changes {
+            NO_ROOM
+        } else {
+            REPLY_TOO_LARGE
+        }
+    }
+
+    /// Takes back the truncated reply that begins at `start`, and returns the error for it. The
+    /// request is marked for a retry if it can be repeated, unless it can never fit.
+    #[cold]
+    pub(crate) fn claim_reply_memory(&mut self, start: OutputMark) -> Error {
         let bytes = self.reply.take_back(start) + READ_MIN_BYTES;
         self.reply.shrink();
+        if !self.reply.is_repeatable() {
+            return self.reply_error(0);
+        }
 
         let reserved_bytes = self.session.client.reserved_bytes.load(Relaxed);
         let was_refused = std::mem::take(&mut self.session.reply_memory) == ReplyMemory::Refused;
@@ -43,6 +76,6 @@ impl Cx<'_> {
             self.data.hits.set(0);
             self.data.misses.set(0);
         }
-        Err(NO_ROOM)
+        NO_ROOM
     }
 }

@@ -100,7 +100,9 @@ fn deliver_queued(session: &Session, reply: &mut Reply, outcome: CommandOutcome)
 #[cold]
 fn write_outbox(session: &Session, reply: &mut Reply, outcome: CommandOutcome) {
     if outcome == CommandOutcome::Done && session.closing.is_none() {
-        session.client.drain_outbox(|frame| reply.raw_shared(frame));
+        session
+            .client
+            .drain_outbox(|frame| reply.raw_message(frame));
     }
 }
 

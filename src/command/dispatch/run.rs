@@ -107,7 +107,7 @@ pub fn run(
         Err(error) => Err(error),
     };
     if cx.reply.is_truncated() {
-        result = cx.claim_reply_memory(start).and(result);
+        result = Err(cx.claim_reply_memory(start));
     }
     cx.reply.set_is_read(false);
 

@@ -53,5 +53,5 @@ pub(crate) fn deliver_queued(session: &mut Session, reply: &mut Reply) {
     }
     let client = Arc::clone(&session.client);
     let out = push_reply(session, reply);
-    client.drain_outbox(|frame| out.raw_shared(frame));
+    client.drain_outbox(|frame| out.raw_message(frame));
 }

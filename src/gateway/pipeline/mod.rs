@@ -266,13 +266,6 @@ impl Pipeline {
             .add(std::mem::take(&mut self.local_requests));
     }
 
-    /// Ends a batch whose output was discarded. No later reply may be sent.
-    pub fn discard_batch(&mut self) {
-        self.mark = None;
-        self.pending.clear();
-        self.later_waves.clear();
-    }
-
     /// Forwards a request that this node cannot execute alone. Returns false if it must wait. `raw`
     /// is the received request, if it can be forwarded unchanged. `slot` is that of all keys, if
     /// they share one.
@@ -506,11 +499,13 @@ impl Pipeline {
         let Some(last) = self.pending.back_mut() else {
             return false;
         };
-        let before = last.deferred_output.pending_bytes();
-        client.drain_outbox(|message| last.deferred_output.raw_shared(message));
-        let added_bytes = last.deferred_output.pending_bytes() - before;
-        last.charge.add(&self.notifier.account, added_bytes);
-        self.deferred_bytes += added_bytes;
+        self.deferred_bytes += last.charge.add_output(
+            &self.notifier.account,
+            &mut last.deferred_output,
+            |output| {
+                client.drain_outbox(|message| output.raw_message(message));
+            },
+        );
         true
     }
 
@@ -519,11 +514,13 @@ impl Pipeline {
         if let (Some(mark), Some(last)) = (self.mark.take(), self.pending.back_mut())
             && reply.bytes_since(mark) > 0
         {
-            let before = last.deferred_output.pending_bytes();
-            last.deferred_output.append(reply.split_off(mark));
-            let added_bytes = last.deferred_output.pending_bytes() - before;
-            last.charge.add(&self.notifier.account, added_bytes);
-            self.deferred_bytes += added_bytes;
+            self.deferred_bytes += last.charge.add_output(
+                &self.notifier.account,
+                &mut last.deferred_output,
+                |output| {
+                    output.append(reply.split_off(mark));
+                },
+            );
         }
     }
 

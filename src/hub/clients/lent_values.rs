@@ -4,6 +4,8 @@
 //! But a reply keeps its value alive after the key has changed. To notice that, all replies share
 //! one reference to each value. When no other one is left, the value is an *orphan*, and counts
 //! once as memory of the clients.
+//!
+//! Long messages are kept in the same way. The store never had them, so they are orphans at once.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -19,7 +21,7 @@ use larder_base::lock::Mutex;
 const VISITED_MAX: usize = 256;
 
 /// The lent values; see the module.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct LentValues(Arc<Registry>);
 
 #[derive(Debug, Default)]
@@ -47,6 +49,16 @@ impl AsRef<[u8]> for Borrowed {
     }
 }
 
+impl Loan {
+    fn count_as_orphan(&self) {
+        if !self.is_orphan.swap(true, Relaxed) {
+            self.registry
+                .orphaned_bytes
+                .fetch_add(self.value.len(), Relaxed);
+        }
+    }
+}
+
 impl Drop for Loan {
     fn drop(&mut self) {
         if *self.is_orphan.get_mut() {
@@ -69,6 +81,18 @@ impl Drop for Loan {
 impl LentValues {
     /// Exchanges a reply's reference to a whole value for one that is watched.
     pub fn lend(&self, value: Bytes) -> Bytes {
+        Bytes::from_owner(Borrowed(self.loan_of(value)))
+    }
+
+    /// As [`Self::lend`], for bytes that nothing else has counted.
+    #[cold]
+    pub(crate) fn lend_orphan(&self, value: Bytes) -> Bytes {
+        let loan = self.loan_of(value);
+        loan.count_as_orphan();
+        Bytes::from_owner(Borrowed(loan))
+    }
+
+    fn loan_of(&self, value: Bytes) -> Arc<Loan> {
         let mut loans = self.0.loans.lock();
         let known = loans.entry(value.as_ptr().addr()).or_default();
         let loan = known.upgrade().unwrap_or_else(|| {
@@ -79,7 +103,7 @@ impl LentValues {
             })
         });
         *known = Arc::downgrade(&loan);
-        Bytes::from_owner(Borrowed(loan))
+        loan
     }
 
     pub(crate) fn orphaned_bytes(&self) -> usize {
@@ -104,8 +128,8 @@ impl LentValues {
         drop(loans);
         for loan in visited {
             self.0.cursor.store(loan.value.as_ptr().addr(), Relaxed);
-            if loan.value.is_unique() && !loan.is_orphan.swap(true, Relaxed) {
-                self.0.orphaned_bytes.fetch_add(loan.value.len(), Relaxed);
+            if loan.value.is_unique() {
+                loan.count_as_orphan();
             }
         }
     }

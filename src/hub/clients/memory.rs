@@ -31,6 +31,8 @@ pub struct ClientMemory {
     lasting_bytes: AtomicUsize,
     /// The part of the sum for values that only replies keep alive.
     pub lent_values: LentValues,
+    /// The part of the sum for long messages, each of which counts once.
+    pub(super) messages: LentValues,
     /// The memory of the threads' Lua interpreters and hot values as of the last tick. It is in the
     /// ledger, but not in the sum.
     pub(crate) threads_bytes: AtomicU64,
@@ -54,7 +56,12 @@ impl ClientMemory {
             .load(Ordering::Relaxed)
             .cast_signed()
             .max(0) as u64
-            + self.lent_values.orphaned_bytes() as u64
+            + (self.lent_values.orphaned_bytes() + self.message_bytes()) as u64
+    }
+
+    /// The memory of the long messages that some client has yet to receive.
+    pub fn message_bytes(&self) -> usize {
+        self.messages.orphaned_bytes()
     }
 
     /// The part of the sum that is not in flight, such as subscriptions and watched keys. No key is
@@ -64,7 +71,7 @@ impl ClientMemory {
             .load(Ordering::Relaxed)
             .cast_signed()
             .max(0) as i64
-            + self.shared_bytes.load(Ordering::Relaxed) as i64
+            + (self.shared_bytes.load(Ordering::Relaxed) + self.message_bytes()) as i64
     }
 
     /// Replaces the part of the sum that belongs to no single client.
@@ -116,13 +123,13 @@ impl ClientMemory {
 
     /// The most by which the end of a client lowers the sum.
     pub(crate) fn freed_by(&self, client: &Client) -> i64 {
-        let unsent_bytes = if client.has(flag::NO_EVICT) {
-            0
-        } else {
-            client.unsent_bytes() as usize
-        };
-        let stored_bytes = unsent_bytes.saturating_sub(client.reply_bytes());
-        (client.counted_bytes() + stored_bytes.min(self.lent_values.orphaned_bytes())) as i64
+        let counted_once_bytes = self.lent_values.orphaned_bytes() + self.message_bytes();
+        (client.counted_bytes() + client.shared_bytes().min(counted_once_bytes)) as i64
+    }
+
+    /// The part of [`Self::freed_by`] that may be messages, which other clients await, too.
+    pub(crate) fn messages_of(&self, client: &Client) -> i64 {
+        client.shared_bytes().min(self.message_bytes()) as i64
     }
 
     /// The longest reply that a link may add now.
@@ -204,7 +211,7 @@ impl Client {
             .sum()
     }
 
-    /// The memory of the channels and keys that it has registered for, and of its unread messages.
+    /// The memory of the channels and keys that it has registered for, and of its short messages.
     fn lasting_bytes(&self) -> usize {
         // The session has a name, and so has the table that finds the client by it.
         let names = [
@@ -221,11 +228,20 @@ impl Client {
                 .iter()
                 .map(|bytes| 2 * bytes.load(Ordering::Relaxed))
                 .sum::<usize>()
-            + self.outbox_bytes()
+            + self.outbox.memory_bytes()
+    }
+
+    /// The unsent values and messages that are not its own memory. It is 0 with CLIENT NO-EVICT.
+    fn shared_bytes(&self) -> usize {
+        if self.has(flag::NO_EVICT) {
+            return 0;
+        }
+        (self.unsent_bytes() as usize).saturating_sub(self.reply_bytes())
+            + self.gateway_shared_bytes.load(Ordering::Relaxed)
     }
 
     fn reply_bytes(&self) -> usize {
-        self.outbox_bytes()
+        self.outbox.memory_bytes()
             + self.output_memory_bytes.load(Ordering::Relaxed)
             + self.listed_bytes.load(Ordering::Relaxed)
     }

@@ -6,12 +6,12 @@
 //!
 //! Bound: an outbox never exceeds the output buffer limit of its client's class; a push beyond it
 //! disconnects the client. Locks here are leaves: no lock of another module is taken while one is
-//! held. The list of monitors is locked before their outboxes.
+//! held. The list of monitors is locked before their outboxes, and those before the lent values.
 //!
 //! - [`blocked`]: clients that wait in blocking commands
 //! - `registry`: all connected clients, MONITOR and CLIENT PAUSE
 //! - `memory`: the memory of each client, and the sum
-//! - `lent_values`: values of the store that replies share
+//! - `lent_values`: values and messages that clients share
 //! - [`outbox`]: frames queued for one client
 //! - [`encoded_message`]: a message for many clients
 //! - [`wake_queue`]: wakes many clients in small steps
@@ -36,11 +36,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::clients::encoded_message::EncodedMessage;
+use crate::clients::lent_values::LentValues;
 use crate::clients::outbox::Outbox;
 pub use crate::clients::outbox::{EnqueueOutcome, OutputBufferLimit};
 pub use crate::clients::registry::{Clients, PauseKind};
 use crate::stats::workers::Count;
 use larder_base::clock::UnixTime;
+use larder_base::limits::SHARED_REPLY_MIN;
 use larder_base::lock::Mutex;
 use larder_config::types;
 
@@ -206,6 +208,8 @@ pub struct Client {
     pub blocked_bytes: AtomicUsize,
     /// Requests and replies that the gateway holds for it.
     pub gateway_bytes: AtomicUsize,
+    /// The values and messages that wait there, and that it shares with others.
+    pub gateway_shared_bytes: AtomicUsize,
     /// Memory that it has taken for its next reply or input, and does not use yet.
     pub reserved_bytes: AtomicUsize,
     /// The names that its running KEYS has found.
@@ -224,13 +228,15 @@ pub struct Client {
     signals: AtomicU32,
     labels: Mutex<Labels>,
     outbox: Outbox,
+    /// The long messages of all clients.
+    messages: LentValues,
     /// The outbox has frames, and a thread is responsible for waking the owner.
     is_wake_pending: AtomicBool,
     waker: Mutex<Option<Waker>>,
 }
 
 impl Client {
-    fn new(id: u64, new: NewClient) -> Self {
+    fn new(id: u64, new: NewClient, messages: LentValues) -> Self {
         Self {
             id,
             peer: new.peer,
@@ -258,6 +264,7 @@ impl Client {
             prefix_bytes: AtomicUsize::new(0),
             blocked_bytes: AtomicUsize::new(0),
             gateway_bytes: AtomicUsize::new(0),
+            gateway_shared_bytes: AtomicUsize::new(0),
             reserved_bytes: AtomicUsize::new(0),
             listed_bytes: AtomicUsize::new(0),
             counted_bytes: AtomicUsize::new(0),
@@ -273,6 +280,7 @@ impl Client {
                 ..Labels::default()
             }),
             outbox: Outbox::default(),
+            messages,
             is_wake_pending: AtomicBool::new(false),
             waker: Mutex::new(None),
         }
@@ -295,6 +303,7 @@ impl Client {
                 descriptor: -1,
                 now,
             },
+            LentValues::default(),
         ))
     }
 
@@ -442,7 +451,15 @@ impl Client {
         if self.is_killed() {
             return PushOutcome::Disconnected;
         }
-        let frame = || frame(self.protocol.load(Ordering::Relaxed));
+        let frame = || {
+            let frame = frame(self.protocol.load(Ordering::Relaxed));
+            // Others must not be evicted for the messages of a client that is exempt.
+            if frame.len() < SHARED_REPLY_MIN || self.has(flag::NO_EVICT) {
+                frame
+            } else {
+                self.messages.lend_orphan(frame)
+            }
+        };
         match self
             .outbox
             .push(frame, self.output_bytes.load(Ordering::Relaxed), limit, now)

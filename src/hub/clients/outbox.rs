@@ -1,7 +1,8 @@
 //! Outbox: frames that other threads queue for one client, and its output buffer limit.
 //!
-//! Any thread adds frames under a short lock; the client's task removes them. A frame shared by
-//! several clients counts in full for each, so the sum over all outboxes bounds their memory.
+//! Any thread adds frames under a short lock; the client's task removes them. Each frame counts in
+//! full for the client's limit. As memory, only a short frame belongs to the client, whose output
+//! will copy it. A long one stays shared, and counts once for all its recipients.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -10,7 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use larder_base::clock::UnixTime;
-use larder_base::limits::{OUTBOX_RETAINED_FRAMES, OUTBOX_WAKE_BYTES, OUTPUT_UNCOUNTED_BYTES};
+use larder_base::limits::{
+    OUTBOX_RETAINED_FRAMES, OUTBOX_WAKE_BYTES, OUTPUT_UNCOUNTED_BYTES, SHARED_REPLY_MIN,
+};
 use larder_base::lock::Mutex;
 use larder_config::types;
 
@@ -56,6 +59,8 @@ pub enum EnqueueOutcome {
 pub(crate) struct Outbox {
     frames: Mutex<VecDeque<Bytes>>,
     bytes: AtomicUsize,
+    /// The part of `bytes` that is in long frames.
+    shared_bytes: AtomicUsize,
     soft_since_ms: AtomicU64,
 }
 
@@ -74,9 +79,12 @@ impl Outbox {
         let before = self.bytes.load(Ordering::Relaxed);
         let queued = before + frame.len() + size_of::<Bytes>();
         if self.exceeds((queued + unsent_bytes) as u64, limit, now) {
-            self.bytes.store(0, Ordering::Relaxed);
+            self.clear_sizes();
             *frames = VecDeque::new();
             return EnqueueOutcome::LimitExceeded;
+        }
+        if frame.len() >= SHARED_REPLY_MIN {
+            self.shared_bytes.fetch_add(frame.len(), Ordering::Relaxed);
         }
         self.bytes.store(queued, Ordering::Relaxed);
         frames.push_back(frame);
@@ -92,7 +100,7 @@ impl Outbox {
     /// Passes all frames to `sink`, in order, then calls `end` before another frame can be added.
     pub(crate) fn drain(&self, mut sink: impl FnMut(Bytes), end: impl FnOnce()) {
         let mut frames = self.frames.lock();
-        self.bytes.store(0, Ordering::Relaxed);
+        self.clear_sizes();
         for frame in frames.drain(..) {
             sink(frame);
         }
@@ -100,6 +108,11 @@ impl Outbox {
             *frames = VecDeque::new();
         }
         end();
+    }
+
+    fn clear_sizes(&self) {
+        self.bytes.store(0, Ordering::Relaxed);
+        self.shared_bytes.store(0, Ordering::Relaxed);
     }
 
     /// Runs `change` while no frame can be added.
@@ -117,6 +130,17 @@ impl Outbox {
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// As [`Self::bytes`], without the long frames.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        if self.bytes() == 0 {
+            return 0;
+        }
+        // Without the lock, the two sizes could belong to different moments, and a long frame would
+        // count for this client.
+        let _frames = self.frames.lock();
+        self.bytes() - self.shared_bytes.load(Ordering::Relaxed)
     }
 
     /// Whether `total_bytes` of output exceed `limit`. Keeps the time since the soft limit was

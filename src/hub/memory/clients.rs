@@ -5,8 +5,8 @@
 //! have bounds of their own.
 //!
 //! Nobody waits for memory. Above the ceiling, keys are evicted for the requests and replies *in
-//! flight*, up to their share. If the sum passes its bound all the same, clients are evicted: first
-//! those that have not authenticated, then the largest ones.
+//! flight*, up to half of what the node can evict. If the sum passes its bound all the same,
+//! clients are evicted: first those that have not authenticated, then the largest ones.
 //!
 //! The eviction of a link from a gateway would fail the requests of all its clients. So the replies
 //! of all links together are limited before they are built, and links are spared until they alone
@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::Hub;
 use crate::clients::{Client, flag};
 use crate::events::action::Cause;
-use larder_base::budget::{Budget, UNLIMITED};
+use larder_base::budget::Budget;
 use larder_base::limits::READ_BYTES;
 use larder_config::Config;
 use larder_config::buffer_limits::{ClientsLimit, ScriptsLimit};
@@ -74,6 +74,7 @@ impl Hub {
     /// The present bounds for clients.
     pub fn client_bounds(&self, config: &Config) -> ClientBounds {
         let clients = self.clients.memory.bytes().cast_signed();
+        let request_max = Budget::of(config.request_limit_bytes()).limit;
         if config.maxmemory_clients == ClientsLimit::Auto {
             // Lua has its own bound, and no client is evicted for it.
             let budget = Budget {
@@ -83,37 +84,15 @@ impl Hub {
             return ClientBounds {
                 max: budget.clients_max(),
                 room: budget.room_for_clients(),
-                request_max: budget.request_max(),
+                request_max,
             };
         }
         let max = Budget::of(config.clients_limit_bytes()).limit;
         ClientBounds {
             max,
             room: max / 2 - clients,
-            request_max: max,
+            request_max,
         }
-    }
-
-    /// The most memory for the replies of a client that has not asked first; 0 for no limit.
-    #[inline]
-    pub fn reply_limit_bytes(&self, config: &Config) -> usize {
-        let bytes = config.clients_limit_bytes() as usize;
-        if bytes == 0 || config.maxmemory_clients != ClientsLimit::Auto {
-            return bytes;
-        }
-        let budget = Budget {
-            clients: self.clients.memory.bytes().cast_signed(),
-            ..self.keyspace.ledger.budget()
-        };
-        (budget.room_without_asking().clamp(0, UNLIMITED) as usize).max(bytes / 2)
-    }
-
-    /// As [`Self::reply_limit_bytes`], for the gateway and its links, which subtract the replies
-    /// that they have.
-    #[inline]
-    pub fn forwarded_limit_bytes(&self, config: &Config) -> usize {
-        self.reply_limit_bytes(config)
-            .max(config.clients_limit_bytes() as usize)
     }
 
     /// The most heap for a script that begins now.
@@ -260,11 +239,15 @@ impl Hub {
         clients.sort_by_cached_key(|client| {
             Reverse((client.has(flag::STRANGER), memory.freed_by(client)))
         });
-        for client in &clients {
+        for (rank, client) in clients.iter().enumerate() {
             if excess_bytes <= 0 {
                 break;
             }
-            excess_bytes -= memory.freed_by(client);
+            // A message goes only with its last recipient, and the next client may be one.
+            let awaited_bytes = clients.get(rank + 1).map_or(0, |next| {
+                memory.messages_of(next).min(memory.messages_of(client))
+            });
+            excess_bytes -= memory.freed_by(client) - awaited_bytes;
             memory.awaits_victims.store(true, Relaxed);
             self.evict_client(client, client.memory_bytes());
         }

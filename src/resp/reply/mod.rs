@@ -77,7 +77,8 @@ impl Reply {
         self.out.read_limit_bytes = bytes;
     }
 
-    /// Sets whether the next replies are those of a request that changes nothing.
+    /// Sets whether the next replies are those of a request that has changed nothing if they are
+    /// truncated.
     #[inline]
     pub fn set_is_read(&mut self, is_read: bool) {
         self.out.is_read = is_read;
@@ -95,7 +96,7 @@ impl Reply {
     }
 
     /// Whether output is missing because of the limit. The caller must then
-    /// [discard](Self::discard) the rest.
+    /// [take back](Self::take_back) the incomplete reply.
     #[inline]
     pub fn is_truncated(&self) -> bool {
         self.out.is_truncated
@@ -109,12 +110,15 @@ impl Reply {
     }
 
     /// Removes the output since `mark` if it exceeds the limit. The output is truncated then.
+    /// Returns whether the output was kept.
     #[inline]
-    pub fn enforce_limit(&mut self, mark: OutputMark) {
-        if self.exceeds_limit() {
+    pub fn enforce_limit(&mut self, mark: OutputMark) -> bool {
+        let is_exceeded = self.exceeds_limit();
+        if is_exceeded {
             self.out.omitted_bytes = self.take_back(mark);
             self.out.is_truncated = true;
         }
+        !is_exceeded
     }
 
     /// Removes the output since `mark` if it is truncated, and returns whether it was. The output
@@ -432,13 +436,29 @@ impl Reply {
         self.out.extend(encoded);
     }
 
-    /// Appends encoded replies, such as a message for many subscribers. Shares the bytes if there
-    /// are many.
+    /// Appends encoded replies. Shares the bytes if there are many.
     pub fn raw_shared(&mut self, encoded: Bytes) {
+        self.raw_by(encoded, Output::append_shared);
+    }
+
+    /// As [`Self::raw_shared`], for a whole reply that the server keeps for all clients. It counts
+    /// as [a value of the store](Self::bulk_stored) does.
+    pub fn raw_stored(&mut self, encoded: Bytes) {
+        self.raw_by(encoded, Output::append_stored);
+    }
+
+    /// As [`Self::raw_shared`], for a frame from the client's outbox. That has counted a long one,
+    /// so it is no [memory](Self::memory_bytes) of the reply.
+    pub fn raw_message(&mut self, frame: Bytes) {
+        self.raw_by(frame, Output::append_message);
+    }
+
+    #[inline]
+    fn raw_by(&mut self, encoded: Bytes, append: impl FnOnce(&mut Output, Bytes)) {
         if encoded.len() < limits::SHARED_REPLY_MIN {
             self.raw(&encoded);
         } else {
-            self.out.append_shared(encoded);
+            append(&mut self.out, encoded);
         }
     }
 

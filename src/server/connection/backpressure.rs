@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 use tracing::info;
 
-use super::{Connection, ConnectionState, NextStep, TurnBudget};
+use super::{Connection, NextStep, TurnBudget};
 use crate::connection::scratch::Scratch;
 use larder_base::limits::{DEADLOCK_MS, READ_BYTES, UNAUTHENTICATED_OUTPUT_BYTES};
 use larder_command::core::context::WorkerLocal;
@@ -66,7 +66,7 @@ fn read_ahead_bytes(worker: &WorkerLocal) -> usize {
 /// Limits the next reply on a link from a gateway, whatever the replies to other clients before it.
 /// Returns its start.
 pub(super) fn begin_link_reply(worker: &WorkerLocal, reply: &mut Reply) -> OutputMark {
-    let limit_bytes = worker.hub.forwarded_limit_bytes(worker.state.config());
+    let limit_bytes = worker.state.config().request_limit_bytes() as usize;
     if limit_bytes != 0 {
         reply.set_limit(
             reply.pending_bytes() + worker.hub.clients.memory.link_reply_room(limit_bytes),
@@ -75,7 +75,7 @@ pub(super) fn begin_link_reply(worker: &WorkerLocal, reply: &mut Reply) -> Outpu
     reply.mark()
 }
 
-/// Replaces a reply that exceeds `maxmemory-clients` with an error on a link from a gateway,
+/// Replaces a reply whose shared values exceed its limit with an error on a link from a gateway,
 /// because other clients share that link. `mark` is the start of the reply, or `None` on any other
 /// connection.
 #[inline]
@@ -109,12 +109,12 @@ impl Connection {
         if self.guard.client.has(flag::NO_EVICT) {
             0
         } else {
-            self.guard.context.hub.reply_limit_bytes(config)
+            config.request_limit_bytes() as usize
         }
     }
 
-    /// Sets the bounds for the replies of a batch. A read that needs more than a quarter of the
-    /// limit only measures its reply, and asks for that.
+    /// Sets the bounds for the replies of a batch. A request that needs more than a quarter of
+    /// `maxmemory-clients`, and that can be repeated, only measures its reply and asks for that.
     #[inline]
     pub(super) fn limit_replies(&self, config: &Config, reply: &mut Reply) {
         let limit_bytes = self.reply_limit_bytes(config);
@@ -127,20 +127,6 @@ impl Connection {
         if self.movable.session.link().is_none() {
             reply.set_read_limit(taken_bytes + config.shared_limit_bytes() as usize);
         }
-    }
-
-    /// Closes the connection without any of its replies, because a part of them is missing.
-    #[cold]
-    pub(super) fn evict_for_reply(&mut self, worker: &WorkerLocal, reply: &mut Reply) {
-        worker
-            .hub
-            .evict_client(&self.guard.client, reply.pending_bytes());
-        reply.discard();
-        if let Some(pipeline) = &mut self.pipeline {
-            pipeline.discard_batch();
-        }
-        self.movable.held = None;
-        self.movable.state = ConnectionState::Aborted;
     }
 
     /// Whether the connection keeps a buffer or a transaction while it waits, or did so the last

@@ -151,7 +151,6 @@ impl Connection {
             && budget.requests > 0
             && self.movable.state == ConnectionState::Open
             && self.movable.blocked.is_none()
-            && !reply.is_truncated()
         {
             if ahead.is_empty() || !self.movable.session.authenticated {
                 if worker.state.last_end_ns - started_ns > YIELD_AFTER_NS {
@@ -260,9 +259,10 @@ impl Connection {
         self.movable.protocol = reply.proto();
         reply.set_limit(0);
         reply.set_read_limit(0);
-        if reply.is_truncated() {
-            return self.evict_for_reply(worker, reply);
-        }
+        debug_assert!(
+            !reply.is_truncated(),
+            "an error replaces each truncated reply"
+        );
 
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.finish_batch(worker, reply);

@@ -376,7 +376,7 @@ impl Connection {
         );
         self.guard
             .client
-            .drain_outbox(|frame| out.raw_shared(frame));
+            .drain_outbox(|frame| out.raw_message(frame));
         self.send(cx, scratch);
     }
 
@@ -442,7 +442,7 @@ impl Connection {
     /// Whether the server is shutting down. The shutdown may have been aborted after it signalled
     /// this connection.
     fn is_draining(&self) -> bool {
-        self.movable.draining && self.guard.context.hub.shutdown_signal.requested().is_some()
+        self.movable.draining && self.guard.context.hub.shutdown_signal.is_closing()
     }
 
     /// Closes the connection after all replies were sent.

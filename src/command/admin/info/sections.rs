@@ -215,12 +215,13 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             entries += db.entries() as u64;
         }
     });
-    let buffers: u64 = hub
+    let own_buffers: u64 = hub
         .clients
         .list()
         .iter()
         .map(|client| client.memory_bytes() as u64)
         .sum();
+    let buffers = own_buffers + hub.clients.memory.message_bytes() as u64;
     text.field("used_memory", used);
     text.field("used_memory_human", human(used));
     text.field("used_memory_rss", resident);

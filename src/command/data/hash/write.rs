@@ -174,7 +174,22 @@ fn hgetdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let now_ms = cx.data.now_ms();
     require_hash(cx, &key)?;
     let fields = parse_fields(args)?;
+    let mark = cx.begin_removal();
     let edited = edit_replying(cx, &key, |hash, reply| {
+        // Whether the values fit must be known before the first one is removed.
+        reply.array(fields.len());
+        for field in fields.iter() {
+            match hash.as_ref().get(field, now_ms) {
+                Some(value) => write_element(reply, value),
+                None => reply.null(),
+            }
+        }
+        if !reply.enforce_limit(mark) {
+            return EditOutcome::unchanged(0);
+        }
+
+        // A field that is named twice is missing the second time, so the reply is written anew.
+        reply.truncate_to(mark);
         let mut removed_total = 0u64;
         reply.array(fields.len());
         for field in fields.iter() {

@@ -129,7 +129,8 @@ fn notify_removed(cx: &mut Cx<'_>, key: &Key<'_>, key_outcome: KeyOutcome) {
 
 /// Pops up to `count` elements from one end into the reply. Returns false without the key.
 ///
-/// `write` writes what precedes the elements, given their number.
+/// `write` writes what precedes the elements, given their number. Nothing is popped if the reply
+/// does not fit.
 ///
 /// # Errors
 /// `WRONGTYPE`, or `OOM` if the remaining list cannot be stored. An error writes nothing.
@@ -140,21 +141,22 @@ fn pop_elements(
     count: usize,
     write: impl FnOnce(&mut Reply, usize),
 ) -> Result<bool, Error> {
-    let mark = cx.reply.mark();
+    let mark = cx.begin_removal();
     let thresholds = cx.thresholds();
     let reply = &mut *cx.reply;
     let outcome = cx.data.edit::<List, _>(key, CreateMissing::No, |list| {
         let count = count.min(list.as_ref().len());
         write(reply, count);
-        if count == 1 {
-            list.take(end, &thresholds, |element| write_element(reply, element));
-            return EditOutcome::changed(1);
-        }
         write_from(reply, list.as_ref(), end, count);
-        if count == 0 {
+        if !reply.enforce_limit(mark) || count == 0 {
             return EditOutcome::unchanged(0);
         }
-        list.pop(end, count, &thresholds);
+
+        if count == 1 {
+            list.take(end, &thresholds, |_| {});
+        } else {
+            list.pop(end, count, &thresholds);
+        }
         EditOutcome::changed(count)
     });
     match outcome {

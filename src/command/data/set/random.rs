@@ -1,5 +1,7 @@
 //! SPOP and SRANDMEMBER: random members.
 
+use smallvec::SmallVec;
+
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, READONLY, WRITE};
@@ -15,6 +17,7 @@ use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::{EditOutcome, KeyOutcome};
 use larder_store::key::Key;
 use larder_store::value::set::Set;
+use larder_store::value::small_bytes::SmallBytes;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -93,7 +96,7 @@ fn spop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 /// Removes random members and writes them. Returns their number and what became of the key, or
-/// `None` without the key.
+/// `None` without the key. Nothing is removed if the reply does not fit.
 fn pop(
     cx: &mut Cx<'_>,
     key: &Key<'_>,
@@ -102,6 +105,8 @@ fn pop(
     let Some(found) = cx.data.find_for_update(key) else {
         return Ok(None);
     };
+    let mark = cx.begin_removal();
+    let thresholds = cx.thresholds();
     let reply = &mut *cx.reply;
     let rng = &mut cx.worker.rng;
     let edited = cx
@@ -117,11 +122,26 @@ fn pop(
                 for member in set.as_ref().iter() {
                     write_element(reply, member);
                 }
-                *set = Set::new();
-            } else {
-                for _ in 0..popped {
-                    set.pop(rng, |member| write_element(reply, member));
+                if !reply.enforce_limit(mark) {
+                    return EditOutcome::unchanged(0);
                 }
+                *set = Set::new();
+                return EditOutcome::changed(popped);
+            }
+
+            // The set chooses a member only as it removes it, so the members are kept for an undo.
+            let mut members: SmallVec<[SmallBytes; 1]> = SmallVec::new();
+            for _ in 0..popped {
+                set.pop(rng, |member| {
+                    write_element(reply, member);
+                    members.push(member.with_bytes(|bytes| SmallBytes::from(bytes)));
+                });
+            }
+            if !reply.enforce_limit(mark) {
+                for member in members {
+                    set.add(&member, &thresholds);
+                }
+                return EditOutcome::changed(0);
             }
             EditOutcome::changed_if(popped > 0, popped)
         })

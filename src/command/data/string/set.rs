@@ -219,6 +219,9 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mark = cx.reply.mark();
     if options.get {
         write_value(cx.reply, cx.data.db(&key), found);
+        if !cx.has_string_fitted(mark) {
+            return Ok(());
+        }
     } else if writes {
         cx.reply.ok();
     } else {
@@ -389,6 +392,9 @@ fn getset(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let found = get_string(cx, &key)?;
     let mark = cx.reply.mark();
     write_value(cx.reply, cx.data.db(&key), found);
+    if !cx.has_string_fitted(mark) {
+        return Ok(());
+    }
     let stored = store(cx, &key, found, &args[2], "set", ExpiryUpdate::Clear);
     if stored.is_err() {
         cx.reply.truncate_to(mark);
@@ -399,8 +405,11 @@ fn getset(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn getdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let found = get_string(cx, &key)?;
+    let mark = cx.reply.mark();
     write_value(cx.reply, cx.data.db(&key), found);
-    cx.delete_key(&key);
+    if cx.has_string_fitted(mark) {
+        cx.delete_key(&key);
+    }
     Ok(())
 }
 

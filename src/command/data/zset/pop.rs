@@ -1,8 +1,6 @@
 //! ZPOPMIN, ZPOPMAX, ZMPOP and their blocking variants: remove and return members from one end of a
 //! sorted set.
 
-use smallvec::SmallVec;
-
 use crate::core::context::Cx;
 use crate::core::options::Options;
 use crate::core::pending_wait::TimeoutReply;
@@ -12,7 +10,8 @@ use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
 use crate::core::spec::rules::{PopRule, TimeoutArg};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
-use crate::data::zset::{notify_removal, parse_at_least, to_small_bytes};
+use crate::data::elements::write_element;
+use crate::data::zset::{notify_removal, parse_at_least};
 use crate::dispatch::wait::{self, WaitRequest};
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::Args;
@@ -20,8 +19,7 @@ use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
 use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
-use larder_store::value::Thresholds;
-use larder_store::value::small_bytes::SmallBytes;
+use larder_store::value::listpack::Element;
 use larder_store::value::zset::SortedSet;
 
 /// Rows of the command table.
@@ -283,7 +281,7 @@ fn bzmpop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 /// Pops up to `count` members from one end of a set and replies with them. Returns false, without a
-/// reply, if the set does not exist.
+/// reply, if the set does not exist. Nothing is popped if the reply does not fit.
 fn pop(
     cx: &mut Cx<'_>,
     key: &[u8],
@@ -292,10 +290,11 @@ fn pop(
     form: PopReplyForm,
 ) -> Result<bool, Error> {
     let key = cx.data.key(key);
-    let popped = cx.edit(
-        &key,
-        CreateMissing::No,
-        |set: &mut SortedSet, _: &Thresholds| {
+    let mark = cx.begin_removal();
+    let reply = &mut *cx.reply;
+    let popped = cx
+        .data
+        .edit(&key, CreateMissing::No, |set: &mut SortedSet| {
             let len = set.len();
             let count = count.min(len);
             let span = if end == ZsetEnd::Min {
@@ -306,18 +305,19 @@ fn pop(
             let members = set
                 .as_ref()
                 .range_of_ranks(span.clone(), end == ZsetEnd::Max);
-            let members: SmallVec<[(SmallBytes, f64); 1]> = members
-                .map(|(member, score)| (to_small_bytes(member), score))
-                .collect();
+            write(reply, key.bytes, members, count, form);
+            if !reply.enforce_limit(mark) {
+                return EditOutcome::unchanged(0);
+            }
+
             set.remove_ranks(span);
-            EditOutcome::changed_if(count > 0, members)
-        },
-    )?;
-    let Some((members, key_outcome)) = popped else {
+            EditOutcome::changed_if(count > 0, count)
+        });
+    let Some((count, key_outcome)) = popped.inspect_err(|_| cx.reply.truncate_to(mark))? else {
         return Ok(false);
     };
-    if !members.is_empty() {
-        cx.data.dirty += members.len() as u64;
+    if count > 0 {
+        cx.data.dirty += count as u64;
         let event = if end == ZsetEnd::Min {
             "zpopmin"
         } else {
@@ -325,29 +325,34 @@ fn pop(
         };
         notify_removal(cx, &key, event, key_outcome);
     }
-    write(cx.reply, key.bytes, &members, form);
     Ok(true)
 }
 
-fn write(reply: &mut Reply, key: &[u8], members: &[(SmallBytes, f64)], form: PopReplyForm) {
+fn write<'a>(
+    reply: &mut Reply,
+    key: &[u8],
+    members: impl Iterator<Item = (Element<'a>, f64)>,
+    count: usize,
+    form: PopReplyForm,
+) {
     match form {
-        PopReplyForm::Flat => reply.array(members.len() * 2),
-        PopReplyForm::Pairs => reply.array(members.len()),
+        PopReplyForm::Flat => reply.array(count * 2),
+        PopReplyForm::Pairs => reply.array(count),
         PopReplyForm::FlatOfKey => {
-            reply.array(1 + members.len() * 2);
+            reply.array(1 + count * 2);
             reply.bulk(key);
         }
         PopReplyForm::PairsOfKey => {
             reply.array(2);
             reply.bulk(key);
-            reply.array(members.len());
+            reply.array(count);
         }
     }
     for (member, score) in members {
         if matches!(form, PopReplyForm::Pairs | PopReplyForm::PairsOfKey) {
             reply.array(2);
         }
-        reply.bulk(member);
-        reply.double(*score);
+        write_element(reply, member);
+        reply.double(score);
     }
 }

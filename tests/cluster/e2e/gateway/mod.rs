@@ -569,7 +569,7 @@ fn a_reply_beyond_the_limit_leaves_the_shared_link_open() {
         client
             .cmd(&mget)
             .to_string()
-            .contains("its reply exceeds maxmemory-clients")
+            .starts_with("-OOM the reply would exceed 'maxmemory-clients'")
     );
     client.check(&format!("STRLEN {key}"), "4000");
 }
