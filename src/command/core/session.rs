@@ -117,11 +117,19 @@ pub struct ForwardedWrites {
     pub is_awaited: bool,
 }
 
+/// A SHUTDOWN that waits for its snapshot.
+#[derive(Debug, Default)]
+pub struct AwaitedShutdown {
+    /// The audit log has its beginning. The process may end before the command does.
+    pub is_audited: bool,
+}
+
 /// State of a client that saves or receives snapshots.
 #[derive(Debug, Default)]
 pub struct SnapshotSession {
     /// SAVE waits until this number of attempts has ended.
     pub awaited_save: Option<u64>,
+    pub awaited_shutdown: Option<AwaitedShutdown>,
     /// The client can read a snapshot whose length is unknown at its start (REPLCONF CAPA EOF).
     pub reads_end_mark: bool,
     /// The client wants no changes after the snapshot (REPLCONF RDB-ONLY).

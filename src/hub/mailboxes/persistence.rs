@@ -4,6 +4,7 @@
 //! While no snapshot is loaded or saved and the server replicates no other, this costs one load for
 //! each batch of requests. The holder of the lock never locks a shard.
 
+use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use crate::Hub;
 use crate::clients::{Client, flag};
 use crate::mailboxes::replica_feed::ReplicaFeed;
+use crate::mailboxes::shutdown_signal::ShutdownMode;
 use larder_base::clock::UnixTime;
 use larder_base::lock::{Condvar, Mutex, MutexGuard};
 use larder_base::slot::Slot;
@@ -59,6 +61,8 @@ pub struct Persistence {
     /// The restart file with which a single server has started, until [`Hub::retire_restart_file`]
     /// removes it.
     pub restart_file: Mutex<Option<PathBuf>>,
+    /// The lock file in `dir` that this server has created last.
+    pub dir_lock: Mutex<Option<File>>,
     pub replica_feed: ReplicaFeed,
     /// Unix ms at which a snapshot or a replication last ended at a field TTL that its RDB version
     /// lacks.
@@ -72,8 +76,15 @@ pub struct PersistenceStatus {
     pub save: SaveStatus,
     /// Whether a requested shutdown saves the keys.
     pub ending: Ending,
+    /// SHUTDOWN FORCE has asked for the end, even if the snapshot fails.
+    pub is_forced: bool,
+    /// The mode in which the shutdown goes on after [`ShutdownMode::Saving`].
+    mode_after_save: Option<ShutdownMode>,
     /// Keys in the snapshot of the shutdown so far; `None` until it begins.
     pub final_saved_keys: Option<u64>,
+    /// Number of changes since the server's start that the snapshot of [`ShutdownMode::Saving`]
+    /// has. `None` until it begins, and after a failure or an abort.
+    pub final_changes: Option<u64>,
     /// Clients that get a snapshot over their connection, or are about to.
     pub receivers: Vec<Arc<SnapshotReceiver>>,
     /// Time at which a replica last left before it had loaded a snapshot for Redis 7.4.
@@ -146,8 +157,10 @@ pub struct SaveStatus {
     /// CPU time of the last snapshot's longest step, for which it held a shard's lock; 0 after one
     /// at full speed.
     pub longest_step: Duration,
-    /// FLUSHALL has run since the last snapshot began.
-    pub is_flushed: bool,
+    /// Number of FLUSHALLs that have asked for a snapshot.
+    pub flushes: u64,
+    /// The same when the last attempt began that has ended, with or without success.
+    pub attempted_flushes: u64,
 }
 
 /// Whether a shutdown ends with a snapshot.
@@ -225,6 +238,62 @@ impl Hub {
             Ending::NoSave => false,
         };
         is_wanted && !config.dir.is_empty()
+    }
+
+    /// Requests the shutdown that a signal or a client asks for. A single server that ends with
+    /// the RDB file pauses writes and saves it first, so that it can go on serving after a failure.
+    pub fn request_shutdown(&self, mode: ShutdownMode, source: impl Into<String>) {
+        let must_save = !self.cluster.is_enabled()
+            && self.keeps_keys_at_shutdown()
+            && self.ends_with_rdb_file();
+        let mut status = self.persistence.status();
+        if !must_save || status.is_forced || self.shutdown_signal.is_closing() {
+            return self.shutdown_signal.request(mode, source);
+        }
+
+        status.mode_after_save = status.mode_after_save.max(Some(mode));
+        self.clients.pause_for_shutdown(true);
+        self.shutdown_signal.request(ShutdownMode::Saving, source);
+        self.persistence.notify();
+    }
+
+    /// Continues the shutdown that has waited for its snapshot, or aborts it if it may not end.
+    pub fn end_final_save(&self, may_end: bool) {
+        let mut status = self.persistence.status();
+        // SHUTDOWN ABORT has let writes through. A later shutdown needs a snapshot of its own.
+        let was_aborted = status.final_changes.is_none();
+        if status.save.error.is_some() {
+            status.final_changes = None;
+        }
+        if was_aborted || !self.shutdown_signal.is_saving() {
+            return;
+        }
+
+        if let Some(mode) = status.mode_after_save.filter(|_| may_end) {
+            self.shutdown_signal
+                .request(mode, self.shutdown_signal.source());
+        } else {
+            tracing::error!(
+                "not shutting down, because the keys would be lost; repair the fault and try \
+                 again, or end the server with SHUTDOWN FORCE or a second signal"
+            );
+            self.abort_shutdown(&mut status);
+        }
+    }
+
+    /// Aborts the shutdown. False if none is requested, or if it can no longer be aborted. `status`
+    /// is the locked status of this hub.
+    pub fn abort_shutdown(&self, status: &mut PersistenceStatus) -> bool {
+        if !self.shutdown_signal.abort() {
+            return false;
+        }
+        status.ending = Ending::Configured;
+        status.is_forced = false;
+        status.mode_after_save = None;
+        status.final_saved_keys = None;
+        status.final_changes = None;
+        self.clients.pause_for_shutdown(false);
+        true
     }
 
     /// Removes the restart file of this start, unless `save` will replace it. Otherwise a crash
@@ -402,17 +471,31 @@ impl Persistence {
         *has_request = false;
     }
 
-    /// Requests a snapshot in `dir`. Returns the number of attempts at its end, or `None` if one is
-    /// running.
-    pub fn request_save(&self, pace: SavePace, now: UnixTime) -> Option<u64> {
+    /// Requests a snapshot in `dir`. Returns the number of attempts at its end.
+    ///
+    /// # Errors
+    /// The pace of the snapshot that is running.
+    pub fn request_save(&self, pace: SavePace, now: UnixTime) -> Result<u64, SavePace> {
         let save = &mut self.status().save;
-        if save.running.is_some() {
-            return None;
+        if let Some((_, running)) = save.running {
+            return Err(running);
         }
         save.running = Some((now, pace));
         save.saved_keys = 0;
         self.notify();
-        Some(save.successes + save.failures + 1)
+        Ok(save.successes + save.failures + 1)
+    }
+
+    /// Requests a snapshot after a FLUSHALL, and returns the number of that flush. One at full
+    /// speed takes the place of a running one in the background.
+    pub fn request_save_after_flush(&self, pace: SavePace, now: UnixTime) -> u64 {
+        let save = &mut self.status().save;
+        save.flushes += 1;
+        if pace == SavePace::Full {
+            save.running = Some((now, pace));
+        }
+        self.notify();
+        save.flushes
     }
 
     /// Begins to replicate the server at this host and port, or ends the replication.

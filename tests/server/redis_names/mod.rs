@@ -4,6 +4,7 @@
 mod append_only;
 mod config;
 mod passwords;
+mod snapshots;
 mod variables;
 
 use std::env;

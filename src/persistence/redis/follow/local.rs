@@ -158,7 +158,7 @@ impl Drop for LocalTarget<'_> {
     /// At a shutdown the keys stay marked as incomplete, so that they replace no snapshot.
     fn drop(&mut self) {
         self.set_refused(false);
-        if self.hub.shutdown_signal.requested().is_none() {
+        if !self.hub.shutdown_signal.is_closing() {
             self.end_snapshot();
         }
     }
