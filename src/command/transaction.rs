@@ -276,10 +276,6 @@ fn check_memory(cx: &mut Cx<'_>, transaction: &Transaction, has_script: bool) ->
     }
 }
 
-/// The reply to each command behind one whose reply did not fit.
-const NOT_RUN: Error =
-    Error::Fixed("OOM not run, because the reply to EXEC has reached 'maxmemory-clients'.");
-
 /// Runs the commands of a transaction under the locks of all its shards.
 fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error> {
     cx.data.keeps_locks = true;
@@ -319,21 +315,15 @@ fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     }
 
     cx.reply.set_is_read(false);
-    let mut is_full = false;
     for (command, args) in queue {
         let mark = cx.reply.mark();
         let is_silent = replies_on && cx.session.reply_mode == ReplyMode::Off;
         let earlier_changes = cx.data.dirty;
-        if is_full {
-            // This command could delete what the client has failed to read.
-            cx.reply.error(&NOT_RUN);
-        } else {
-            run_if_permitted(cx, command, args.as_args());
-            is_full = cx.reply.exceeds_limit();
-            if is_full {
-                cx.reply.take_back(mark);
-                cx.reply.error(&cx.reply_error(earlier_changes));
-            }
+        run_if_permitted(cx, command, args.as_args());
+        // As after any other error, the following commands still run.
+        if cx.reply.exceeds_limit() {
+            cx.reply.take_back(mark);
+            cx.reply.error(&cx.reply_error(earlier_changes));
         }
         if is_silent {
             keep_pushes(cx, mark);
@@ -341,7 +331,7 @@ fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
         locks::check_slot_kept(cx).inspect_err(|_| cx.reply.truncate_to(start))?;
     }
     // The errors must not cost the client the replies before them.
-    if is_full && cx.reply.exceeds_limit() {
+    if cx.reply.exceeds_limit() {
         cx.reply.set_limit(cx.reply.pending_bytes());
     }
     Ok(())

@@ -216,7 +216,7 @@ fn nothing_is_removed_for_a_reply_that_can_never_fit() {
     client.check_all("MULTI => OK\nLRANGE list 0 -1 => QUEUED\nDEL list => QUEUED");
     assert!(client.line("EXEC").to_string().starts_with(NO_ROOM));
 
-    // Any other one keeps its earlier replies, and ends at the one that does not fit.
+    // Any other one runs to its end, and only the reply that does not fit is an error.
     let others = [
         "LRANGE list 0 -1",
         "GETDEL string",
@@ -226,14 +226,14 @@ fn nothing_is_removed_for_a_reply_that_can_never_fit() {
     for line in pops.into_iter().chain(others) {
         client.check_all("RPUSH jobs first => 1\nMULTI => OK\nLPOP jobs => QUEUED");
         client.check(line, "QUEUED");
-        client.check("DEL list", "QUEUED");
+        client.check("LLEN list", "QUEUED");
         let reply = client.line("EXEC");
-        let [job, refused, skipped] = reply.items() else {
+        let [job, refused, length] = reply.items() else {
             panic!("{line}: another number of replies");
         };
         assert_eq!(job.text(), "first");
         assert!(refused.to_string().starts_with(NO_ROOM), "{line}");
-        assert!(skipped.to_string().starts_with("-OOM not run"), "{line}");
+        assert_eq!(length.integer(), 100, "{line}");
     }
 
     let script = "return redis.call('LPOP', KEYS[1], 100)";
