@@ -211,3 +211,21 @@ fn flushall_replaces_a_running_snapshot_and_fails_no_other_command() {
         client.check("FLUSHALL", "OK");
     }
 }
+
+#[test]
+fn a_change_of_the_functions_counts_for_the_next_snapshot() {
+    const LIBRARY: &str = "#!lua name=jobs\nredis.register_function('none', function() end)";
+    for program in [Program::Redis, Program::Larder] {
+        let installation = Installation::new();
+        let Some(server) = start(program, &installation) else {
+            continue;
+        };
+        let mut client = server.connect();
+
+        client.cmd(&["FUNCTION", "LOAD", LIBRARY]);
+        client.check("FUNCTION DELETE jobs", "OK");
+        client.check("FUNCTION FLUSH", "OK");
+        let changes = info(&mut client, "rdb_changes_since_last_save");
+        assert_eq!(changes, "3", "{program:?}");
+    }
+}

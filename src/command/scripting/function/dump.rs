@@ -52,6 +52,7 @@ pub(crate) fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         .functions
         .restore(libraries, policy)
         .map_err(|conflict| conflict_error(conflict, false))?;
+    cx.data.dirty += 1;
     cx.reply.ok();
     Ok(())
 }

@@ -198,6 +198,7 @@ fn load(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         .functions
         .load(library, replaces)
         .map_err(|conflict| conflict_error(conflict, true))?;
+    cx.data.dirty += 1;
     cx.reply.bulk(name.name.as_bytes());
     Ok(())
 }
@@ -207,7 +208,9 @@ fn delete(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         if !shared::delete(cx, &args[2])? {
             return Ok(());
         }
-    } else if !cx.hub.scripting.functions.delete(&args[2]) {
+    } else if cx.hub.scripting.functions.delete(&args[2]) {
+        cx.data.dirty += 1;
+    } else {
         return Err(LIBRARY_NOT_FOUND);
     }
     cx.reply.ok();
@@ -226,6 +229,7 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     if !cx.hub.cluster.is_enabled() {
         cx.hub.scripting.functions.flush();
+        cx.data.dirty += 1;
     } else if !shared::add(cx, &[], RestorePolicy::Flush, false)? {
         return Ok(());
     }
