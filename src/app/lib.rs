@@ -46,7 +46,7 @@ use larder_hub::security::users::Users;
 use larder_hub::stats::Stats;
 use larder_hub::tracking::Tracking;
 use larder_monitor::{HttpServer, start_overview};
-use larder_persistence::dir_lock::DirLock;
+use larder_persistence::dir_owner;
 use larder_persistence::jobs::JobRunner;
 use larder_persistence::redis::append_only;
 use larder_persistence::restart;
@@ -94,7 +94,7 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     let http_port = http_port(&hub.config, &config)?;
     let server = Server::start(Arc::clone(&hub), &config)?;
     // A start that finds its port in use must not take `dir` from the server that has the port.
-    let _dir_lock = DirLock::take(&hub);
+    dir_owner::take(&hub);
     start_overview(&hub, server.local_addrs()).context("cannot start a thread")?;
     let http = HttpServer::start(&hub, http_port)?;
     hub.record_start();

@@ -35,14 +35,12 @@ fn options(flags: OFlags) -> OpenOptions {
 /// removed first.
 ///
 /// # Errors
-/// Those of the system, or [`io::ErrorKind::ResourceBusy`] if another process has locked a file at
-/// this path.
+/// Those of the system, or another process still writes a file at this path.
 pub fn create(path: &Path) -> io::Result<File> {
     let lock = |file: &File| match file.try_lock() {
-        Err(TryLockError::WouldBlock) => Err(io::Error::new(
-            io::ErrorKind::ResourceBusy,
-            "another process saves the same file",
-        )),
+        Err(TryLockError::WouldBlock) => {
+            Err(io::Error::other("another process saves the same file"))
+        }
         // Some file systems have no locks.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(()),
     };

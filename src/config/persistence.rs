@@ -115,8 +115,8 @@ pub struct SnapshotPaths {
     pub restart: PathBuf,
     /// The RDB file after a restart file has taken its place. No start loads it.
     pub outdated: PathBuf,
-    /// An empty file, locked by the single server that may save the others.
-    pub lock: PathBuf,
+    /// An empty file, made by the single server that may save the others.
+    pub owner: PathBuf,
 }
 
 impl Config {
@@ -129,7 +129,7 @@ impl Config {
         Some(SnapshotPaths {
             restart: with_suffix(&rdb, ".restart"),
             outdated: with_suffix(&rdb, ".outdated"),
-            lock: with_suffix(&rdb, ".lock"),
+            owner: with_suffix(&rdb, ".owner"),
             rdb,
         })
     }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use crate::dir_lock;
+use crate::dir_owner;
 use crate::save::{Recipient, SaveOptions, write_snapshot};
 use larder_base::file::{create, remove, sync_directory_of, with_suffix};
 use larder_base::os::{OS, OperatingSystem};
@@ -171,13 +171,13 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
     };
 
     let attempt = || {
-        dir_lock::claim(hub)?;
+        dir_owner::check(hub)?;
         // So `dir` never needs room for three snapshots. A file that stays does no other harm.
         let _ = remove(&paths.outdated);
         let mut file = ReplacingFile::create(path, options.pace)?;
         let saved = write_snapshot(hub, &mut file, recipient, options)?;
         // Another server may have started in the meantime.
-        file.commit_if(|| dir_lock::claim(hub))?;
+        file.commit_if(|| dir_owner::check(hub))?;
         if recipient == Recipient::Successor {
             outdate_rdb_file(&paths)?;
         } else if !hub.cluster.is_enabled() || options.node.is_some() {

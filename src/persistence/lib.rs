@@ -3,22 +3,22 @@
 //!
 //! A module uses only modules of the rows below it.
 //! ```text
-//! restart  loads the snapshot at the start, and saves it at the end
+//! restart    loads the snapshot at the start, and saves it at the end
 //!
-//! jobs     starts snapshots and replication with Redis when they are requested
+//! jobs       starts snapshots and replication with Redis when they are requested
 //!
-//! redis/   follows a Redis as its replica, and serves a Redis as its primary
-//! stop     saves the RDB file before a shutdown, which a failure aborts
+//! redis/     follows a Redis as its replica, and serves a Redis as its primary
+//! stop       saves the RDB file before a shutdown, which a failure aborts
 //!
-//! file     replaces the snapshot in `dir` without ever harming the last one
-//! load     loads a snapshot on all cores
+//! file       replaces the snapshot in `dir` without ever harming the last one
+//! load       loads a snapshot on all cores
 //!
-//! save     walks the keys into an RDB file or stream, at a bounded rate
-//! dir_lock tells which of several servers may save in `dir`
+//! save       walks the keys into an RDB file or stream, at a bounded rate
+//! dir_owner  tells which of several servers may save in `dir`
 //! ```
 #![warn(unreachable_pub)]
 
-pub mod dir_lock;
+pub mod dir_owner;
 pub mod file;
 pub mod jobs;
 mod load;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tracing::{error, info};
 
-use crate::dir_lock;
+use crate::dir_owner;
 use crate::file::{self, CANCELLED};
 use crate::save::{Recipient, SaveOptions};
 use larder_hub::Hub;
@@ -84,5 +84,5 @@ fn wait_for_running_requests(hub: &Hub) {
 pub(crate) fn may_end_unsaved(hub: &Hub) -> bool {
     let is_forced = hub.persistence.status().is_forced;
     let ending = hub.persistence.status().ending;
-    is_forced || ending != Ending::Save && dir_lock::claim(hub).is_err()
+    is_forced || ending != Ending::Save && dir_owner::check(hub).is_err()
 }

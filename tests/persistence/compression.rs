@@ -192,12 +192,7 @@ fn the_dictionary_has_no_short_secret_of_one_key() {
     wait_until_compressed(&mut client, KEYS);
     Kind::Order.call_each(&mut client, 0..KEYS, "DEL", &[]);
     assert!(server.terminate().success());
-    let path = fs::read_dir(&dir)
-        .expect("a folder")
-        .flatten()
-        .next()
-        .expect("a file")
-        .path();
+    let path = format!("{dir}/dump.rdb.restart");
     let text = String::from_utf8_lossy(&fs::read(path).expect("a file")).into_owned();
     assert!(text.contains("password_reset"));
     assert_eq!(

@@ -15,18 +15,18 @@ use support::tool;
 const RDB: &str = "dump.rdb";
 const RESTART: &str = "dump.rdb.restart";
 const OUTDATED: &str = "dump.rdb.outdated";
-const LOCK: &str = "dump.rdb.lock";
+const OWNER: &str = "dump.rdb.owner";
 /// Save points that no test reaches.
 const RARELY: &str = "3600 1";
 /// A key in one of the first slots, which a load serves early.
 const KEY: &str = "3560";
 
-/// The files other than the lock file, which a running or killed server has.
+/// The files other than the owner file, which each start leaves.
 fn files(dir: &str) -> Vec<String> {
     let mut names: Vec<String> = fs::read_dir(dir)
         .expect("a folder")
         .map(|entry| entry.expect("a file").file_name().display().to_string())
-        .filter(|name| name != LOCK)
+        .filter(|name| name != OWNER)
         .collect();
     names.sort();
     names
@@ -143,7 +143,7 @@ fn an_unreadable_rdb_file_beside_the_restart_file_ends_the_start_and_changes_no_
 }
 
 #[test]
-fn a_server_saves_nothing_while_a_later_one_has_its_directory() {
+fn a_server_saves_nothing_after_a_later_one_has_taken_its_directory() {
     let (_dir, dir) = directory();
     let first = start_loaded(&["--dir", &dir]);
     set(&first, "old");
@@ -152,14 +152,14 @@ fn a_server_saves_nothing_while_a_later_one_has_its_directory() {
     second.connect().check("SAVE", "OK");
 
     let error = first.connect().line("SAVE").to_string();
-    assert!(error.contains("another running server"), "{error}");
-    stop(first);
+    assert!(error.contains("a later server has taken"), "{error}");
     drop(second);
+    stop(first);
     assert_eq!(get(&start_loaded(&["--dir", &dir])), "new");
 }
 
 #[test]
-fn a_server_saves_again_when_the_later_one_has_ended() {
+fn a_server_saves_again_when_the_owner_file_is_deleted() {
     let (folder, dir) = directory();
     let first = start_loaded(&["--dir", &dir]);
     set(&first, "kept");
@@ -167,8 +167,8 @@ fn a_server_saves_again_when_the_later_one_has_ended() {
     second.connect().check("SAVE", "OK");
     drop(second);
 
+    fs::remove_file(folder.path().join(OWNER)).expect("the owner file");
     stop(first);
-    assert!(!folder.path().join(LOCK).exists());
     assert_eq!(get(&start_loaded(&["--dir", &dir])), "kept");
 }
 

@@ -61,8 +61,8 @@ pub struct Persistence {
     /// The restart file with which a single server has started, until [`Hub::retire_restart_file`]
     /// removes it.
     pub restart_file: Mutex<Option<PathBuf>>,
-    /// The lock file in `dir` that this server has created last.
-    pub dir_lock: Mutex<Option<File>>,
+    /// The owner file of `dir` as this server has left it at its start.
+    pub owner_file: Mutex<Option<File>>,
     pub replica_feed: ReplicaFeed,
     /// Unix ms at which a snapshot or a replication last ended at a field TTL that its RDB version
     /// lacks.
