@@ -8,7 +8,7 @@ use super::key::ShardMap;
 use crate::compression::shared::ShardCompression;
 use crate::eviction::clock::SharedClock;
 use crate::eviction::policy::Policy;
-use crate::eviction::reports::DbReports;
+use crate::eviction::report_tree::DbReports;
 use crate::memory::defrag::Defragmenter;
 use crate::memory::object::Object;
 use crate::memory::sparse_slabs::DeletionBurst;

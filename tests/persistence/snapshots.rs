@@ -133,15 +133,22 @@ fn commands_and_metrics_report_each_snapshot() {
 #[test]
 fn save_points_and_flushall_start_snapshots() {
     let (_dir, dir) = directory();
+    // A second server in the same directory would take it from the first.
+    let saved_keys = || {
+        let (_copy, copy) = directory();
+        fs::copy(format!("{dir}/dump.rdb"), format!("{copy}/dump.rdb")).expect("a snapshot");
+        keys(&start_loaded(&["--dir", &copy]))
+    };
+
     let server = start_loaded(&["--dir", &dir, "--save", "1", "3"]);
     let mut client = server.connect();
     fill_strings(&mut client, 3, 'a');
     wait_for_info(&mut client, "rdb_saves", "1");
-    assert_eq!(keys(&start_loaded(&["--dir", &dir])), 3);
+    assert_eq!(saved_keys(), 3);
     client.check("CONFIG SET save \"3600 1000\"", "OK");
     client.check("FLUSHALL", "OK");
     assert_eq!(info(&mut client, "rdb_saves"), "2");
-    assert_eq!(keys(&start_loaded(&["--dir", &dir])), 0);
+    assert_eq!(saved_keys(), 0);
 }
 
 /// Each round changes all values, so a mixture of two snapshots would show.

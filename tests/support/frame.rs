@@ -10,9 +10,9 @@ use std::io::{BufRead, Error, ErrorKind, Read, Result};
 
 /// Deepest nesting accepted. Redis's own replies stay below ten.
 const DEPTH_MAX: usize = 32;
-/// Longest line accepted, from the type byte to CRLF. Error texts that quote arguments are the
-/// longest.
-const LINE_MAX: u64 = 64 * 1024;
+/// Longest line accepted, from the type byte to CRLF. The lines of MONITOR, which quote all
+/// arguments, are the longest.
+const LINE_MAX: u64 = 2 << 20;
 
 /// A reply as sent.
 #[derive(Clone, Debug, PartialEq)]

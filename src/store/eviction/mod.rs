@@ -35,7 +35,7 @@ mod min_tree;
 pub mod pinned;
 pub mod policy;
 pub(crate) mod queue;
-mod report_tree;
+pub(crate) mod report_tree;
 pub(crate) mod reports;
 pub(crate) mod s3fifo;
 mod sampling;

@@ -12,11 +12,21 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use super::queue::{LAST_RANK, NO_RANK, Rank};
+use crate::entry::Queue;
+use larder_base::limits::DATABASES_MAX;
 use larder_base::rng::Rng;
 
 /// A node's size may be off by the true one divided by this, which saves writes to shared memory.
 const SIZE_ERROR_DIVISOR: usize = 128;
 const ROOT: usize = 1;
+/// The queues that have reports.
+pub(super) const QUEUES: [Queue; 2] = [Queue::Small, Queue::Main];
+
+/// The place of a queue in [`QUEUES`].
+#[inline]
+pub(super) fn place(queue: Queue) -> usize {
+    usize::from(queue == Queue::Main)
+}
 
 /// One queue in a database, in a shard, or in several shards.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +50,23 @@ impl Report {
             bound: self.bound.min(other.bound),
             bytes: self.bytes + other.bytes,
         }
+    }
+}
+
+/// For each queue, the reports of a shard's databases by their index. Together they are its leaf.
+#[derive(Debug)]
+pub(crate) struct DbReports(pub(super) [[Report; DATABASES_MAX]; QUEUES.len()]);
+
+impl Default for DbReports {
+    fn default() -> Self {
+        Self([[Report::EMPTY; DATABASES_MAX]; QUEUES.len()])
+    }
+}
+
+impl DbReports {
+    #[inline]
+    pub(super) fn of(&self, queue: Queue) -> &[Report; DATABASES_MAX] {
+        &self.0[place(queue)]
     }
 }
 

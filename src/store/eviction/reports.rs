@@ -10,20 +10,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use super::policy::Policy;
 use super::queue::NO_RANK;
-use super::report_tree::{Report, ReportTree};
+use super::report_tree::{QUEUES, Report, ReportTree, place};
 use super::sampling::Pool;
 use crate::entry::Queue;
 use crate::shard::Shard;
 use larder_base::limits::DATABASES_MAX;
 use larder_base::lock::Mutex;
-
-const QUEUES: [Queue; 2] = [Queue::Small, Queue::Main];
-
-/// The place of a queue in [`QUEUES`].
-#[inline]
-fn place(queue: Queue) -> usize {
-    usize::from(queue == Queue::Main)
-}
 
 /// What the search knows of the shards without their locks.
 #[derive(Debug)]
@@ -69,23 +61,6 @@ impl Reports {
                 reports.iter().copied().fold(Report::EMPTY, Report::merge),
             );
         }
-    }
-}
-
-/// For each queue, the reports of a shard's databases by their index.
-#[derive(Debug)]
-pub(crate) struct DbReports([[Report; DATABASES_MAX]; QUEUES.len()]);
-
-impl Default for DbReports {
-    fn default() -> Self {
-        Self([[Report::EMPTY; DATABASES_MAX]; QUEUES.len()])
-    }
-}
-
-impl DbReports {
-    #[inline]
-    pub(super) fn of(&self, queue: Queue) -> &[Report; DATABASES_MAX] {
-        &self.0[place(queue)]
     }
 }
 

@@ -738,8 +738,8 @@ impl Arena {
         self.slabs[slab].cells.into()
     }
 
-    /// Shows the cells of `slab` with these numbers to `visit`, as far as they have bytes. Free ones
-    /// may be among them. They are prefetched together.
+    /// Shows the cells of `slab` with these numbers to `visit`, as far as they have bytes. Free
+    /// ones may be among them. They are prefetched together.
     #[inline]
     pub(crate) fn visit_cells(
         &self,
