@@ -311,6 +311,8 @@ fn a_counter_outlives_its_page_in_a_database_that_has_outgrown_the_node() {
     write(&mut node, 1, "page", 100);
     for number in 0..100 {
         read(&mut node, 1, "page", 100 - number);
+        // Uses within a tenth of a second count as simultaneous.
+        node.hub.clock.advance_ms(100);
         node.line(&format!("INCR tag{}", 99 - number));
     }
     for round in 0..300 {
