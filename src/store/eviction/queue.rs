@@ -138,23 +138,28 @@ impl RankedQueue {
 
         let mut least = NO_RANK;
         let numbers = block * BLOCK_CELLS..(block + 1) * BLOCK_CELLS;
-        arena.visit_cells(slab, numbers, |handle, cell| {
-            // A free cell is in no queue.
-            if entry::queue(cell) != self.name {
-                return;
-            }
-            let rank = tick_of(cell, now);
-            let verdict = if rank > bound {
-                Verdict::Stays
-            } else {
-                decide(handle)
-            };
-            match verdict {
-                Verdict::Stays => least = least.min(rank),
-                Verdict::Postponed => least = least.min(LAST_RANK),
-                Verdict::Taken => {}
-            }
-        });
+        arena.visit_cells(
+            slab,
+            numbers,
+            #[inline(always)]
+            |handle, cell| {
+                // A free cell is in no queue.
+                if entry::queue(cell) != self.name {
+                    return;
+                }
+                let rank = tick_of(cell, now);
+                let verdict = if rank > bound {
+                    Verdict::Stays
+                } else {
+                    decide(handle)
+                };
+                match verdict {
+                    Verdict::Stays => least = least.min(rank),
+                    Verdict::Postponed => least = least.min(LAST_RANK),
+                    Verdict::Taken => {}
+                }
+            },
+        );
 
         self.set_bound(slab, block, least);
     }

@@ -521,7 +521,7 @@ impl Arena {
 
     /// A slab with a free cell for `bytes`. Freed cells of the own class and its neighbours come
     /// before untouched memory.
-    #[inline]
+    #[inline(always)]
     fn slab_for(&self, bytes: usize) -> Option<u32> {
         let own_class = class_of(bytes);
         let newest = |class: usize| {
@@ -535,6 +535,7 @@ impl Arena {
             return own;
         }
         let larger = larger_classes(own_class, bytes)
+            .take_while(|&class| class < self.classes.index_by_class.len())
             .filter_map(newest)
             .find(|&number| self.slabs[number as usize].has_freed_cell());
         larger.or_else(|| newest(self.class_to_fill(bytes)))

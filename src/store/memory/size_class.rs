@@ -28,5 +28,6 @@ pub const fn size_class(bytes: usize) -> usize {
         return bytes.next_multiple_of(16);
     }
     let step = bytes.next_power_of_two() / 8;
-    bytes.next_multiple_of(step)
+    // The compiler does not see that the step is a power of two, and would divide.
+    (bytes + step - 1) & !(step - 1)
 }
