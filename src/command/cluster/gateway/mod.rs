@@ -167,7 +167,8 @@ fn follows_writes(
     let has_keys = |scope| !matches!(scope, Ok(DataScope::Nothing | DataScope::Node));
     runs_any(session, command, publishes)
         || command.spec.changes_subscriptions()
-        || !has_keys(data_scope(worker, session, command, args))
+        // The usual request has one key, whose slot need not be computed here.
+        || command.spec.only_key(args) == 0 && !has_keys(data_scope(worker, session, command, args))
 }
 
 /// The reason why the gateway rejects a command on all keys of its node.
