@@ -184,6 +184,35 @@ fn a_full_cache_delivers_the_list_that_it_drains() {
 }
 
 #[test]
+fn clients_that_can_repeat_their_reads_are_evicted_before_one_that_has_popped() {
+    let server = Server::start(&["--maxmemory-clients", "40mb"]);
+    let mut observer = server.connect();
+    let element = "x".repeat(10_000);
+    for (list, hundreds) in [("jobs", 25), ("pages", 12)] {
+        let push = [vec!["RPUSH", list], vec![&element; 100]].concat();
+        for _ in 0..hundreds {
+            observer.cmd(&push);
+        }
+    }
+
+    let mut popper = server.connect();
+    popper.send_line("LPOP jobs 2500");
+    wait_until("the list is popped", || {
+        observer.line("EXISTS jobs").integer() == 0
+    });
+    let _readers = [(); 4].map(|()| {
+        let mut reader = server.connect();
+        reader.send_line("LRANGE pages 0 -1");
+        reader
+    });
+    wait_until("a client is evicted", || {
+        count(&mut observer, "evicted_clients") > 0
+    });
+
+    assert_eq!(popper.reply().items().len(), 2500);
+}
+
+#[test]
 fn nothing_is_removed_for_a_reply_that_can_never_fit() {
     const NO_ROOM: &str = "-OOM the reply would exceed 'maxmemory-clients'";
     let server = Server::start(&["--maxmemory-clients", "8mb", "--lua-memory-limit", "8mb"]);

@@ -10,7 +10,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::core::context::Cx;
 use crate::core::link::REPLY_TOO_LARGE;
 use crate::core::session::ReplyMemory;
+use crate::core::spec::flags::READONLY;
 use larder_base::limits::READ_MIN_BYTES;
+use larder_hub::clients::flag;
 use larder_resp::error::Error;
 use larder_resp::output::OutputMark;
 
@@ -72,6 +74,9 @@ impl Cx<'_> {
                 bytes
             };
             self.session.reply_memory = ReplyMemory::Awaited(bytes.min(max_bytes));
+            if !self.command.spec.has(READONLY) {
+                self.session.client.set(flag::AWAITS_REMOVED, true);
+            }
             self.must_retry = true;
             self.data.hits.set(0);
             self.data.misses.set(0);

@@ -97,6 +97,8 @@ pub mod flag {
     pub const KNOWS_DATABASES: u32 = 1 << 21;
     /// `evicted_clients` has counted the client.
     pub(super) const EVICTED: u32 = 1 << 22;
+    /// Awaits the long reply of a write, which may be the only copy of what it has removed.
+    pub const AWAITS_REMOVED: u32 = 1 << 23;
 }
 
 /// Bits of [`Client::take_signals`]: reasons for waking the owning task.

@@ -6,7 +6,8 @@
 //!
 //! Nobody waits for memory. Above the ceiling, keys are evicted for the requests and replies *in
 //! flight*, up to half of what the node can evict. If the sum passes its bound all the same,
-//! clients are evicted: first those that have not authenticated, then the largest ones.
+//! clients are evicted: first those that have not authenticated, then the largest ones. Those
+//! that await the long reply of a write come last, because they cannot ask for it again.
 //!
 //! The eviction of a link from a gateway would fail the requests of all its clients. So the replies
 //! of all links together are limited before they are built, and links are spared until they alone
@@ -237,7 +238,12 @@ impl Hub {
 
         clients.retain(|client| excess_bytes > 0 && memory.freed_by(client) > 0);
         clients.sort_by_cached_key(|client| {
-            Reverse((client.has(flag::STRANGER), memory.freed_by(client)))
+            let can_repeat = !client.has(flag::AWAITS_REMOVED);
+            Reverse((
+                client.has(flag::STRANGER),
+                can_repeat,
+                memory.freed_by(client),
+            ))
         });
         for (rank, client) in clients.iter().enumerate() {
             if excess_bytes <= 0 {

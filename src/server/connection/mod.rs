@@ -60,7 +60,7 @@ use larder_base::limits::{
 use larder_cluster::slot_table::ClientNetwork;
 use larder_command::acl::login;
 use larder_command::core::context::WorkerLocal;
-use larder_command::core::session::{GatewaySession, Origin, Session};
+use larder_command::core::session::{GatewaySession, Origin, ReplyMemory, Session};
 use larder_gateway::Pipeline;
 use larder_hub::clients::{flag, signal};
 use larder_hub::cluster::fencing::Fence;
@@ -539,6 +539,10 @@ impl Connection {
                         .client
                         .output_memory_bytes
                         .store(0, Ordering::Relaxed);
+                    // A request that waits for memory has yet to build its reply.
+                    if self.movable.session.reply_memory == ReplyMemory::Unasked {
+                        self.guard.client.set(flag::AWAITS_REMOVED, false);
+                    }
                 }
             }
             Poll::Ready(Err(error)) => {
