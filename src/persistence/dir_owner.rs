@@ -5,7 +5,7 @@
 //! the name leads to its file. The file stays after the server's end, because the keys of an
 //! earlier server are outdated then, too.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -53,6 +53,13 @@ pub(crate) fn check(hub: &Hub) -> io::Result<()> {
          has ended for good",
         path.display()
     )))
+}
+
+/// Whether a later server has taken `dir`, and still runs. It holds a lock on its owner file.
+pub(crate) fn has_successor(hub: &Hub) -> bool {
+    let named = owner_path(hub).and_then(|path| open(&path).ok());
+    let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+    check(hub).is_err() && named.is_some_and(is_locked)
 }
 
 /// `None` without `dir`, and for a cluster node, whose slot table decides on its snapshot.

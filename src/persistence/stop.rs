@@ -79,10 +79,10 @@ fn wait_for_running_requests(hub: &Hub) {
     }
 }
 
-/// Whether a shutdown succeeds although its snapshot has failed: it is forced, or a successor has
-/// taken `dir` and no client has asked for the snapshot.
+/// Whether a shutdown succeeds although its snapshot has failed: it is forced, or a successor runs
+/// in `dir` and no client has asked for the snapshot.
 pub(crate) fn may_end_unsaved(hub: &Hub) -> bool {
     let is_forced = hub.persistence.status().is_forced;
     let ending = hub.persistence.status().ending;
-    is_forced || ending != Ending::Save && dir_owner::check(hub).is_err()
+    is_forced || ending != Ending::Save && dir_owner::has_successor(hub)
 }

@@ -61,6 +61,7 @@ pub fn handle_signals(hub: &Arc<Hub>, on_hangup: impl Fn() + Send + 'static) -> 
         .spawn(move || {
             runtime.block_on(async {
                 let mut first_ns = None;
+                let mut saves_at_first = 0;
                 loop {
                     let name = tokio::select! {
                         _ = terminate.recv() => "SIGTERM",
@@ -72,10 +73,13 @@ pub fn handle_signals(hub: &Arc<Hub>, on_hangup: impl Fn() + Send + 'static) -> 
                     };
                     let now_ns = hub.clock.mono_ns();
                     let is_stopping = hub.shutdown_signal.requested().is_some();
-                    let cannot_save = hub.persistence.status().save.error.is_some();
+                    let save = hub.persistence.status().save.clone();
+                    // After a snapshot has succeeded, a refused signal belongs to an earlier fault.
+                    let cannot_save = save.error.is_some() && save.successes == saves_at_first;
                     match first_ns.filter(|_| is_stopping || cannot_save) {
                         None => {
                             first_ns = Some(now_ns);
+                            saves_at_first = save.successes;
                             hub.request_shutdown(ShutdownMode::Graceful, name);
                         }
                         Some(first_ns) if now_ns.saturating_sub(first_ns) < SAME_SIGNAL_NS => {}

@@ -147,14 +147,18 @@ fn a_server_saves_nothing_after_a_later_one_has_taken_its_directory() {
     let (_dir, dir) = directory();
     let first = start_loaded(&["--dir", &dir]);
     set(&first, "old");
-    let second = start_loaded(&["--dir", &dir]);
+    let mut second = start_loaded(&["--dir", &dir]);
     set(&second, "new");
     second.connect().check("SAVE", "OK");
 
     let error = first.connect().line("SAVE").to_string();
     assert!(error.contains("a later server has taken"), "{error}");
-    drop(second);
     stop(first);
+
+    // Without a successor that runs, the loss of the keys is a failure.
+    drop(start_loaded(&["--dir", &dir]));
+    set(&second, "outdated");
+    assert!(!second.terminate().success());
     assert_eq!(get(&start_loaded(&["--dir", &dir])), "new");
 }
 

@@ -229,3 +229,20 @@ fn a_change_of_the_functions_counts_for_the_next_snapshot() {
         assert_eq!(changes, "3", "{program:?}");
     }
 }
+
+#[test]
+fn a_signal_of_an_earlier_fault_does_not_make_the_next_one_the_second() {
+    let installation = Installation::new();
+    let server = start(Program::Larder, &installation).expect("Larder");
+    let mut client = server.connect();
+    obstruct(&installation);
+    send_refused_signal(&server);
+    repair(&installation);
+    client.check("SAVE", "OK");
+
+    fs::remove_file(installation.path("dump.rdb")).expect("a snapshot");
+    obstruct(&installation);
+    assert!(client.line("SAVE").is_error());
+    send_refused_signal(&server);
+    client.check("SET key kept", "OK");
+}
