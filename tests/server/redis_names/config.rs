@@ -119,13 +119,16 @@ fn a_rewritten_redis_conf_keeps_its_other_lines_and_serves_both_programs() {
             "ACL USERS => [\"app\", \"default\"]\nAUTH app secret => OK\nGET a'b:1 => nil",
         );
     };
-    check(&mut installation.start("redis-server redis.conf").connect());
+    // It takes the directory, so the first server stops without a snapshot only while it runs.
+    let successor = installation.start("redis-server redis.conf");
+    check(&mut successor.connect());
     if has_redis() {
         // The file has the port of the first server, and the flags that the harness gives to
         // Larder.
         let address = server.address();
         let mut server = server;
         server.terminate();
+        drop(successor);
         installation.write("redis.conf", &written.replace("metrics-port 0\n", ""));
         let mut command = Command::new("redis-server");
         let _redis = tool::Background::start(
