@@ -210,6 +210,9 @@ enum IncomingChange<'a> {
         expires_at_ms: Option<u64>,
         accessed_ms: u64,
     },
+    Access {
+        accessed_ms: u64,
+    },
 }
 
 /// Short changes of one shard.
@@ -319,7 +322,8 @@ impl IncomingSlots {
             Record::Entry { .. }
             | Record::Absent { .. }
             | Record::Patch { .. }
-            | Record::Expiry { .. } => {
+            | Record::Expiry { .. }
+            | Record::Access { .. } => {
                 let batch = self.decode_batch(keyspace, records)?;
                 self.apply_batch(keyspace, batch, now_ms)
             }
@@ -642,7 +646,7 @@ impl IncomingSlots {
         keyspace: &Keyspace,
         records: &'a [u8],
     ) -> Result<Batch<'a>, ApplyError> {
-        let mut run = Vec::with_capacity(RECORDS_PER_STEP);
+        let mut run = Vec::new();
         let mut done = 0;
         let mut wanted = 0;
         let mut shard = None;
@@ -716,6 +720,10 @@ impl IncomingSlots {
                     expires_at_ms,
                     accessed_ms,
                 } => target.set_expiry(expires_at_ms, accessed_ms, now_ms),
+                IncomingChange::Access { accessed_ms } => {
+                    target.count_access(accessed_ms, now_ms);
+                    Ok(true)
+                }
             }?;
             if !is_applied {
                 self.note_lost(db, &key);
@@ -765,6 +773,10 @@ impl IncomingSlots {
                     accessed_ms: self.local_ms(accessed_ms),
                 },
             ),
+            Record::Access { key, accessed_ms } => {
+                let accessed_ms = self.local_ms(accessed_ms);
+                (key, IncomingChange::Access { accessed_ms })
+            }
             _ => return Ok(None),
         }))
     }
@@ -856,6 +868,17 @@ impl HiddenKey<'_> {
             string.write_at(offset, bytes)
         })?;
         Ok(true)
+    }
+
+    /// Counts a read of an incoming entry. The key may have been removed or written since.
+    fn count_access(self, accessed_ms: u64, now_ms: u64) {
+        let Self { db, key } = self;
+        let Some(found) = db.peek(key) else { return };
+
+        let handle = db.handle(found);
+        let last_ms = accessed_ms.max(db.table.accessed_ms(handle));
+        db.touch(found, now_ms);
+        db.set_stamp(handle, db.table.clock.stamp_at(last_ms, now_ms));
     }
 
     /// Counts an access to an incoming entry, and sets its expiration. Returns false if the key

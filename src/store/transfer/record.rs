@@ -10,6 +10,7 @@
 //!   6 patch   key bytes · key · offset · bytes · new bytes   the string has these bytes from the offset on
 //!   7 expiry  key bytes · key · expiration (0: none) · last access
 //!   8 checkpoint  slot (2 bytes) · id (8 bytes) · time (8 bytes) · 1 if it trims the journal, else 0
+//!   9 access  key bytes · key · last access
 //! metadata  flags (bit 0 raw · bit 1 expires · bits 2–3 queue · bits 4–5 frequency · bit 6 attributes)
 //!           · body (0 string · 1 to 6 packed encoding · 16 value in DUMP's format · 32 a part of one, plus 1 for
 //!           the first and 2 for the last · 36 changed elements of one)
@@ -55,6 +56,7 @@ const PART: u8 = 5;
 const PATCH: u8 = 6;
 const EXPIRY: u8 = 7;
 const CHECKPOINT: u8 = 8;
+const ACCESS: u8 = 9;
 
 const RAW: u8 = 1;
 const HAS_EXPIRY: u8 = 1 << 1;
@@ -183,6 +185,8 @@ pub enum Record<'a> {
         checkpoint: Checkpoint,
         trims: bool,
     },
+    /// A key was read at this time. The record may arrive after later changes of the key.
+    Access { key: &'a [u8], accessed_ms: u64 },
 }
 
 /// Why bytes are no valid record.
@@ -201,10 +205,12 @@ pub enum RecordError {
 }
 
 impl Record<'_> {
-    /// Whether these bytes begin with a [`Record::Checkpoint`].
+    /// Whether these bytes begin with a record that changes what clients can read. A checkpoint or
+    /// an access does not.
     #[inline]
-    pub fn is_checkpoint(encoded: &[u8]) -> bool {
-        encoded.first() == Some(&(VERSION << KIND_BITS | CHECKPOINT))
+    pub fn changes_keys(encoded: &[u8]) -> bool {
+        let is_kind = |kind: u8| encoded.first() == Some(&(VERSION << KIND_BITS | kind));
+        !is_kind(CHECKPOINT) && !is_kind(ACCESS)
     }
 
     /// Appends the encoded record.
@@ -276,6 +282,11 @@ impl Record<'_> {
                 out.push(head(EXPIRY));
                 put_bytes(out, key);
                 put_varint(out, expires_at_ms.unwrap_or(0));
+                out.extend_from_slice(&accessed_ms.to_le_bytes());
+            }
+            Self::Access { key, accessed_ms } => {
+                out.push(head(ACCESS));
+                put_bytes(out, key);
                 out.extend_from_slice(&accessed_ms.to_le_bytes());
             }
         }
@@ -359,6 +370,10 @@ impl<'a> Record<'a> {
                     accessed_ms: input.eight_bytes()?,
                 }
             }
+            ACCESS => Self::Access {
+                key: input.bytes(PART_BYTES)?,
+                accessed_ms: input.eight_bytes()?,
+            },
             _ => return Err(RecordError::Unknown),
         };
         Ok((record, bytes.len() - input.rest.len()))
@@ -588,6 +603,10 @@ mod tests {
             Record::Expiry {
                 key,
                 expires_at_ms: meta.expires_at_ms.filter(|&ms| ms > 0),
+                accessed_ms: meta.accessed_ms,
+            },
+            Record::Access {
+                key,
                 accessed_ms: meta.accessed_ms,
             },
         ]

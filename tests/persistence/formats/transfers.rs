@@ -120,6 +120,10 @@ fn all_kinds_of_records_are_frozen() {
             expires_at_ms: None,
             accessed_ms: meta.accessed_ms,
         },
+        Record::Access {
+            key: b"k",
+            accessed_ms: meta.accessed_ms,
+        },
     ];
     let mut written = Vec::from_iter(records.iter().map(encode));
 
