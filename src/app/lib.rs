@@ -36,11 +36,11 @@ use larder_hub::clients::write_order::WriteOrder;
 use larder_hub::cluster::ClusterHandle;
 use larder_hub::cluster::sentinel::Sentinel;
 use larder_hub::mailboxes::persistence::Restriction;
-use larder_hub::mailboxes::replication::Replication;
 use larder_hub::memory::allocator;
 use larder_hub::process::ProcessState;
 use larder_hub::pubsub::keyspace_events::EventDispatcher;
 use larder_hub::pubsub::keyspace_notifications;
+use larder_hub::replication::Replication;
 use larder_hub::security::Security;
 use larder_hub::security::users::Users;
 use larder_hub::stats::Stats;
@@ -279,7 +279,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         config.worker_count(),
     );
     let tracking = Tracking::new(keyspace.shards());
-    let replication = Replication::new(keyspace.shard_map());
+    let replication = Replication::new(keyspace.shard_map(), Arc::clone(&keyspace.log_signals));
     let run_id = (0..5)
         .map(|_| format!("{:08x}", rng.next_u64() as u32))
         .collect();

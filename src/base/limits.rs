@@ -173,10 +173,12 @@ pub const CLUSTER_NAME_MAX_BYTES: usize = 255;
 pub const PEER_PUBLISH_MAX_BYTES: usize = 16 * 1024 * 1024;
 /// Longest message with changes for a replica, without its header.
 pub const PEER_REPLICATION_MAX_BYTES: usize = 1024 * 1024;
-/// Most outgoing links: one of each class to every node.
-pub const PEER_OUTBOUND_MAX: usize = 4 * CLUSTER_NODES_MAX;
-/// Most incoming links: one of each class from every node.
-pub const PEER_INBOUND_MAX: usize = 4 * CLUSTER_NODES_MAX;
+/// Most workers of a node that send changes to its replicas. Each has a link to each replica.
+pub const SENDERS_MAX: usize = 16;
+/// Most outgoing links in the pool: one of each class to every node.
+pub const PEER_OUTBOUND_MAX: usize = 3 * CLUSTER_NODES_MAX;
+/// Most incoming links: one of each class from every node, and one from each of its senders.
+pub const PEER_INBOUND_MAX: usize = (3 + SENDERS_MAX) * CLUSTER_NODES_MAX;
 /// Concurrent handshakes of accepted links. A further one displaces the oldest.
 pub const PEER_HANDSHAKES_MAX: usize = 256;
 /// Timeout of a handshake.

@@ -4,6 +4,7 @@
 //! denied).
 
 use std::cell::Cell;
+use std::time::Duration;
 
 /// A mutual-exclusion lock without poisoning.
 pub type Mutex<T> = parking_lot::Mutex<T>;
@@ -52,8 +53,8 @@ impl<T> OuterMutex<T> {
         self.0.lock()
     }
 
-    /// `None` if the lock is taken. Any thread may call it.
-    pub fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
-        self.0.try_lock()
+    /// `None` if the lock stays taken for this long.
+    pub fn try_lock_for(&self, limit: Duration) -> Option<MutexGuard<'_, T>> {
+        self.0.try_lock_for(limit)
     }
 }

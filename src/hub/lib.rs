@@ -13,6 +13,7 @@
 //! cache/           prefix rules, running purges, and the shapes of keys under GUARD
 //! memory/          the memory of the process beside its data, and the allocator
 //! mailboxes/       requests to the threads for snapshots, replication and shutdown, and their progress
+//! replication      the progress of the replicas, and the rule that releases a held reply
 //! health           the health status of this server or its cluster
 //! process          identity of this process
 //! ```
@@ -28,6 +29,7 @@ pub mod memory;
 pub mod overview;
 pub mod process;
 pub mod pubsub;
+pub mod replication;
 pub mod scripting;
 pub mod security;
 pub mod stats;
@@ -59,7 +61,7 @@ pub struct Hub {
     pub cluster: cluster::ClusterHandle,
     pub settings_installer: &'static dyn cluster::settings::SettingsInstaller,
     pub sentinel: cluster::sentinel::Sentinel,
-    pub replication: mailboxes::replication::Replication,
+    pub replication: replication::Replication,
     pub persistence: mailboxes::persistence::Persistence,
     pub security: security::Security,
     pub stats: stats::Stats,

@@ -1,4 +1,7 @@
-//! Progress of the replicas, by which replies to writes wait until the replicas have the writes.
+//! Progress of the replicas, and the rule that releases the held reply to a write.
+//!
+//! **A reply may leave when each replica that counts for its slot has applied the changeset with
+//! the write, and no detached copy has missed it.** `ShardProgress::is_applied` is that rule.
 //!
 //! Each shard numbers the changesets of its replication log, and a replica acknowledges them in
 //! order. The replicas of a slot that count are those in sync, and new ones before this node
@@ -16,16 +19,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use ahash::RandomState;
+use futures_util::future::BoxFuture;
 use smallvec::SmallVec;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, SetOnce};
 
 use crate::clients::{Client, signal};
+use larder_base::limits::SENDERS_MAX;
 use larder_base::lock::{Mutex, MutexGuard, RwLock};
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::{SharedSlotSet, SlotSet};
 use larder_store::key::ShardMap;
 use larder_store::keyspace::Keyspace;
+use larder_store::keyspace::log_signals::LogSignals;
 
 /// Shorter lists of writes may have several for one slot, because sorting costs more than it saves.
 pub const DEDUPLICATED_WRITES_MIN: usize = 512;
@@ -40,11 +46,14 @@ pub struct WritePosition {
     pub changeset: u64,
 }
 
+/// Makes the task with which the worker of this number sends changes to the replicas.
+pub type MakeSender = Box<dyn Fn(usize) -> BoxFuture<'static, ()> + Send + Sync>;
+
 /// Replication state that all connections share.
-#[derive(Debug)]
 pub struct Replication {
     is_active: AtomicBool,
-    is_lagging: AtomicBool,
+    /// One bit for each sender that has a replica that lags.
+    lagging: AtomicU32,
     /// Slots for which replies would wait for a replica that does not respond, and whether there
     /// are any.
     unresponsive: SharedSlotSet,
@@ -54,11 +63,24 @@ pub struct Replication {
     shortage: RwLock<Shortage>,
     failovers: AtomicU32,
     shard_map: ShardMap,
-    shards: Box<[Mutex<ShardProgress>]>,
-    flush_requests: Notify,
+    shards: Box<[SharedProgress]>,
+    log_signals: Arc<LogSignals>,
+    make_sender: SetOnce<MakeSender>,
     /// Slots with a detached copy.
     detached: SharedSlotSet,
     has_missed: Notify,
+}
+
+const _: () = assert!(SENDERS_MAX <= u32::BITS as usize);
+
+/// Aligned, so that workers that write to different shards share no cache line.
+#[repr(align(128))]
+struct SharedProgress(Mutex<ShardProgress>);
+
+impl SharedProgress {
+    fn lock(&self) -> MutexGuard<'_, ShardProgress> {
+        self.0.lock()
+    }
 }
 
 /// The replicas that have no memory for this node's writes.
@@ -103,7 +125,7 @@ struct ShardProgress {
 
 impl Replication {
     /// The state of a node without replicas.
-    pub fn new(shard_map: &ShardMap) -> Self {
+    pub fn new(shard_map: &ShardMap, log_signals: Arc<LogSignals>) -> Self {
         let progress = |shard| ShardProgress {
             applied: HashMap::default(),
             set_of_slot: Vec::new(),
@@ -115,7 +137,7 @@ impl Replication {
         };
         Self {
             is_active: AtomicBool::new(false),
-            is_lagging: AtomicBool::new(false),
+            lagging: AtomicU32::new(0),
             unresponsive: SharedSlotSet::default(),
             has_unresponsive: AtomicBool::new(false),
             lacks_room: AtomicBool::new(false),
@@ -123,9 +145,10 @@ impl Replication {
             failovers: AtomicU32::new(0),
             shard_map: shard_map.clone(),
             shards: (0..shard_map.shards())
-                .map(|shard| Mutex::new(progress(shard)))
+                .map(|shard| SharedProgress(Mutex::new(progress(shard))))
                 .collect(),
-            flush_requests: Notify::new(),
+            log_signals,
+            make_sender: SetOnce::new(),
             detached: SharedSlotSet::default(),
             has_missed: Notify::new(),
         }
@@ -150,14 +173,15 @@ impl Replication {
     /// wait for them.
     #[inline]
     pub fn is_lagging(&self) -> bool {
-        self.is_lagging.load(Ordering::Relaxed)
+        self.lagging.load(Ordering::Relaxed) != 0
     }
 
-    /// Sets [`Self::is_lagging`].
-    pub fn set_lagging(&self, is_lagging: bool) {
+    /// Sets whether a replica lags in the shards of one sender.
+    pub fn set_lagging(&self, sender: usize, is_lagging: bool) {
+        let bit = 1 << sender;
         // Each command reads this cache line, so it is written only for a change.
-        if self.is_lagging() != is_lagging {
-            self.is_lagging.store(is_lagging, Ordering::Relaxed);
+        if (self.lagging.load(Ordering::Relaxed) & bit != 0) != is_lagging {
+            self.lagging.fetch_xor(bit, Ordering::Relaxed);
         }
     }
 
@@ -390,7 +414,8 @@ impl Replication {
             client.signal(signal::RESUME);
         } else {
             progress.waiting.insert(client.id, (at, Arc::clone(client)));
-            self.flush_requests.notify_one();
+            drop(progress);
+            self.log_signals.hurry(usize::from(at.shard));
         }
     }
 
@@ -440,9 +465,16 @@ impl Replication {
         nodes.len()
     }
 
-    /// Notified when a reply starts to wait, so that the changes are sent at once. For one task.
-    pub fn flush_requests(&self) -> &Notify {
-        &self.flush_requests
+    /// Gives the workers their senders. Only the first call has an effect.
+    pub fn start_senders(&self, make_sender: MakeSender) {
+        let _ = self.make_sender.set(make_sender);
+    }
+
+    /// Sends the changes of a worker's share of the shards to the replicas, once the node has
+    /// started. Each worker of a cluster node runs this, and one thread at a time.
+    pub async fn run_sender(&self, worker: usize) {
+        let make_sender = self.make_sender.wait().await;
+        make_sender(worker).await;
     }
 
     /// Number of times that this process lost slots without a hand-over. Another node may then have
@@ -539,6 +571,7 @@ impl ShardProgress {
             .is_some_and(|applied| *applied >= changeset)
     }
 
+    /// Whether a reply to this write may leave; see the module.
     fn is_applied(&self, at: WritePosition) -> bool {
         let have_write = |set: &ReplicaSet| set.applied >= Some(at.changeset);
         match at.slot {

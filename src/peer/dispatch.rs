@@ -22,8 +22,10 @@ use crate::rpc::abridged;
 use crate::rpc::message::{self, CopyRequest, LeaseRequest, RpcRequest, RpcResponse};
 use crate::transport::frame::PeerHello;
 use crate::transport::net::BoxFuture;
+use crate::transport::noise::DisconnectReason;
 use crate::transport::peer_error::PeerError;
 use crate::transport::pool::RequestHandler;
+use crate::transport::stream_link::StreamLink;
 use crate::transport::threads::run_on;
 use larder_base::limits::{PEER_INFLIGHT_BYTES, PEER_INFLIGHT_MIN_BYTES};
 use larder_cluster::id::{NodeId, NodeProcess};
@@ -34,8 +36,6 @@ use larder_raft::ProposeError;
 /// Bytes of the requests that the Raft thread has passed to other threads. They may wait there for
 /// a slow command, and must leave room on their connections for Raft and the leases.
 const DEFERRED_REQUESTS_BYTES: usize = PEER_INFLIGHT_BYTES / 2;
-/// Acknowledgements of replicas that wait for the control thread.
-const DEFERRED_ACKS_MAX: usize = 1024;
 
 /// Handles the messages of other nodes; see the module.
 pub(crate) struct RpcServer {
@@ -44,8 +44,6 @@ pub(crate) struct RpcServer {
     pubsub_filter: DedupFilter,
     /// The part of [`DEFERRED_REQUESTS_BYTES`] that is free.
     room_for_requests: Arc<Semaphore>,
-    /// The part of [`DEFERRED_ACKS_MAX`] that is free.
-    room_for_acks: Arc<Semaphore>,
 }
 
 impl RpcServer {
@@ -59,25 +57,6 @@ impl RpcServer {
             bootstrap_messages,
             pubsub_filter: DedupFilter::default(),
             room_for_requests: Arc::new(Semaphore::new(DEFERRED_REQUESTS_BYTES)),
-            room_for_acks: Arc::new(Semaphore::new(DEFERRED_ACKS_MAX)),
-        }
-    }
-
-    /// Handles an acknowledgement at once, because replies to clients wait for it. If that would
-    /// block or overtake an earlier one, the control thread handles it.
-    fn receive_applied(&self, from: NodeProcess, applied: RpcRequest) {
-        let is_next = self.room_for_acks.available_permits() == DEFERRED_ACKS_MAX;
-        if is_next && self.node.streams().try_receive_applied(from, &applied) {
-            return;
-        }
-
-        // If it is dropped, the next one has the same, or the stream is opened again.
-        if let Ok(room) = Arc::clone(&self.room_for_acks).try_acquire_owned() {
-            let node = Arc::clone(&self.node);
-            self.node.threads().control().spawn(async move {
-                node.streams().receive_applied(from, &applied);
-                drop(room);
-            });
         }
     }
 }
@@ -96,6 +75,19 @@ impl RequestHandler for RpcServer {
             return None;
         }
         self.node.hub().cluster.gateway_links.reserve()
+    }
+
+    fn serve_stream(
+        &self,
+        from: NodeProcess,
+        sender: u8,
+        link: StreamLink,
+    ) -> BoxFuture<'static, DisconnectReason> {
+        let receiver = Arc::clone(self.node.receiver());
+        Box::pin(async move {
+            let Err(end) = receiver.serve_stream(from, usize::from(sender), link).await;
+            end
+        })
     }
 
     fn call(&self, from: &PeerHello, body: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
@@ -171,18 +163,6 @@ impl RequestHandler for RpcServer {
                     records,
                 );
             }
-            RpcRequest::Changesets { .. } => {
-                let start = body.len() - payload.len();
-                let changes = Bytes::from(body).slice(start..);
-                if let Err(error) = self.node.receiver().receive(from, &request, changes) {
-                    self.node
-                        .rpc()
-                        .pool()
-                        .peer_errors()
-                        .record(error, from.peer_addr);
-                }
-            }
-            RpcRequest::Applied { .. } => self.receive_applied(from.process(), request),
             RpcRequest::TableUpdate => {
                 if let Some(table) = self.node.tables().decode(payload) {
                     self.node.tables().receive(&table);
@@ -270,14 +250,9 @@ async fn handle_request(
         | RpcRequest::KeyChecksums { .. }
         | RpcRequest::CopyRecords { .. }
         | RpcRequest::CompleteCopy { .. } => answer_primary(node, process, &request, payload).await,
-        RpcRequest::Changesets { .. } => {
-            let applied = node.receiver().next_response(process).await;
-            return (RpcResponse::Done, applied.unwrap_or_default());
+        RpcRequest::Bootstrap(_) | RpcRequest::Publish { .. } | RpcRequest::Progress(_) => {
+            RpcResponse::Malformed
         }
-        RpcRequest::Bootstrap(_)
-        | RpcRequest::Publish { .. }
-        | RpcRequest::Applied { .. }
-        | RpcRequest::Progress(_) => RpcResponse::Malformed,
     };
     (response, Vec::new())
 }

@@ -2,12 +2,14 @@
 //!
 //! The tasks run on threads of their own, apart from the workers that serve clients. The Raft
 //! thread has Raft, gossip and leases, and never waits for a shard. The control thread installs
-//! slot tables, and decides on this node's slots. The replication threads move the keys: they seal,
-//! encrypt, decrypt and apply changes, and they copy, compare and purge slots. They also forward
-//! published messages. So no command and no amount of writes delays a lease. This crate knows
-//! sockets and deadlines. The pure parts in [`larder_cluster`] make the decisions. Time comes only
-//! from `tokio::time` and the node's clock, and sockets only from [`transport::net::Net`], so that
-//! a simulation can control both.
+//! slot tables, and decides on this node's slots. The replication threads apply the changes of
+//! other nodes, and they copy, compare and purge slots. They also forward published messages. Only
+//! the task that sends this node's changes runs on the workers.
+//!
+//! So no command and no amount of writes delays a lease. This crate knows sockets and deadlines.
+//! The pure parts in [`larder_cluster`] make the decisions. Time comes only from `tokio::time` and
+//! the node's clock, and sockets only from [`transport::net::Net`], so that a simulation can
+//! control both.
 //!
 //! Folders in the order of their dependencies; each uses only those before it:
 //! - `transport`: authenticated connections between nodes

@@ -374,10 +374,19 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     let ownership = Arc::clone(node.ownership());
     hub.keyspace
         .set_expiry_delay_ms(millis(node.local().patience()));
+
+    // The node has the hub, so the hub must not keep the node.
+    let weak = Arc::downgrade(node);
+    hub.replication.start_senders(Box::new(move |worker| {
+        let node = weak.upgrade();
+        Box::pin(async move {
+            if let Some(node) = node {
+                sender::send_changes(node, worker).await;
+            }
+        })
+    }));
+
     let threads = node.threads();
-    threads
-        .sealing()
-        .spawn(sender::seal_changesets(Arc::clone(node)));
     threads
         .replication(1)
         .spawn(anti_entropy::run(Arc::clone(node)));

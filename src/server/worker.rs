@@ -5,8 +5,9 @@
 //! `Scratch`. So an idle connection costs little more than its socket. No borrow of them may live
 //! across an await.
 //!
-//! A worker has no timer while it rests. It is then woken by its sockets, or by the
-//! [timer thread](super::timer).
+//! In a cluster, a worker also sends the changes of its share of the shards to the replicas. Only
+//! that task has a timer while the worker rests. Otherwise the worker is then woken by its sockets,
+//! or by the [timer thread](super::timer).
 
 use std::future::poll_fn;
 use std::io;
@@ -136,6 +137,8 @@ pub(crate) async fn serve(mut config: WorkerConfig) {
     thread.spawn_background(run_purges(Rc::clone(&context)));
     if context.hub.cluster.is_enabled() {
         thread.spawn_background(pubsub_delivery::deliver(Rc::clone(&context)));
+        let hub = Arc::clone(&context.hub);
+        thread.spawn_background(async move { hub.replication.run_sender(index).await });
     }
     thread.spawn_background(run_rounds(Rc::clone(&context)));
     thread.spawn_background(run_wake_queue(Rc::clone(&context)));

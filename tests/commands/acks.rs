@@ -154,7 +154,7 @@ fn an_applied_write_is_not_awaited() {
 fn unconditional_sets_wait_while_a_replica_lags() {
     for (mode, expected) in [(WriteAcks::Auto, true), (WriteAcks::None, false)] {
         let mut server = replicated_server(mode);
-        server.hub.replication.set_lagging(true);
+        server.hub.replication.set_lagging(0, true);
         assert_eq!(waits(&mut server, "SET k v"), expected, "{mode:?}");
         assert!(!waits(&mut server, "GET k"), "{mode:?}");
     }

@@ -233,7 +233,7 @@ fn purges_wait_in_a_bounded_queue_and_end_without_their_clients() {
     let mut server = EmbeddedServer::with_manual_clock(Config::default());
     let hub = Arc::clone(&server.hub);
     server.line("MSET a v b v");
-    hub.replication.set_lagging(true);
+    hub.replication.set_lagging(0, true);
     for _ in 0..PURGES_MAX {
         assert_eq!(server.try_line("PURGE PREFIX a"), None);
         server.session.purge = None;
@@ -246,7 +246,7 @@ fn purges_wait_in_a_bounded_queue_and_end_without_their_clients() {
     );
     assert_eq!(hub.purges.run_slice(&hub), PurgeProgress::Stalled);
     assert_eq!(server.line("DBSIZE").integer(), 2);
-    hub.replication.set_lagging(false);
+    hub.replication.set_lagging(0, false);
     while hub.purges.run_slice(&hub) == PurgeProgress::Advanced {}
     assert_eq!(server.line("KEYS *").to_string(), r#"["b"]"#);
     assert_eq!(server.line("PURGE PREFIX b").integer(), 1);
@@ -257,12 +257,12 @@ fn a_purge_fails_if_a_slot_was_paused_at_its_turn() {
     let mut server = EmbeddedServer::with_manual_clock(Config::default());
     let hub = Arc::clone(&server.hub);
     server.line("MSET a v b v");
-    hub.replication.set_lagging(true);
+    hub.replication.set_lagging(0, true);
     assert_eq!(server.try_line("PURGE MATCH *"), None);
     let mut paused = SlotSet::default();
     paused.insert(slot_of(b"a"));
     hub.cluster.router.stop_serving(&paused);
-    hub.replication.set_lagging(false);
+    hub.replication.set_lagging(0, false);
     while hub.purges.run_slice(&hub) == PurgeProgress::Advanced {}
     hub.cluster.router.serve(&paused);
     assert!(

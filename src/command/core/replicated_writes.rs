@@ -10,7 +10,7 @@ use std::mem::{replace, take};
 use std::sync::Arc;
 
 use larder_hub::clients::Client;
-use larder_hub::mailboxes::replication::{Replication, WritePosition};
+use larder_hub::replication::{Replication, WritePosition};
 
 /// Fewest writes for which the lists are pruned. Pruning locks each shard, so it should find
 /// several writes there.
@@ -176,7 +176,7 @@ mod tests {
     use larder_base::slot::Slot;
     use larder_cluster::id::NodeId;
     use larder_hub::clients::{Client, signal};
-    use larder_hub::mailboxes::replication::{DEDUPLICATED_WRITES_MIN, Replication, WritePosition};
+    use larder_hub::replication::{DEDUPLICATED_WRITES_MIN, Replication, WritePosition};
     use larder_store::key::ShardMap;
 
     const NODE: NodeId = NodeId([1; 20]);
@@ -192,7 +192,7 @@ mod tests {
 
     /// Progress of one node that replicates the first `slots` slots.
     fn replication(slots: u16) -> Replication {
-        let replication = Replication::new(&ShardMap::new(0));
+        let replication = Replication::new(&ShardMap::new(0), Default::default());
         replication.set_active(true);
         for slot in (0..slots).filter_map(Slot::new) {
             replication.set_replicas(slot, &[NODE]);

@@ -30,7 +30,7 @@ use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_table::SlotRange;
 use larder_config::choices::WriteAcks;
 use larder_hub::Hub;
-use larder_hub::mailboxes::replication::WritePosition;
+use larder_hub::replication::WritePosition;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::shard_set::ShardSet;

@@ -3,10 +3,8 @@
 //!
 //! - [`persistence`]: snapshots, and replication with Redis
 //! - [`replica_feed`]: messages and WAIT for a Redis that replicates this server
-//! - [`replication`]: progress of the replicas, for replies that wait for them
 //! - [`shutdown_signal`]: requests to shut down
 
 pub mod persistence;
 pub(crate) mod replica_feed;
-pub mod replication;
 pub mod shutdown_signal;

@@ -1,5 +1,5 @@
-//! Format of the changes that a primary sends to a replica, as the payload of
-//! [`RpcRequest::Changesets`](crate::rpc::message::RpcRequest::Changesets).
+//! The messages of a stream. The primary sends a [`MessageHeader`] with changes as its payload, and
+//! the replica an [`Acknowledgement`]. Both are [encoded](message::encode) like requests.
 //!
 //! ```text
 //! payload   parts
@@ -18,9 +18,12 @@ use std::iter::from_fn;
 use std::mem::replace;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
+use crate::rpc::message::{self, SendTime};
 use larder_base::slot::Slot;
 use larder_hub::memory::clients::ArrivingChange;
+use larder_store::transfer::incoming::LostKey;
 
 /// Length of a part without its changes.
 pub(crate) const PART_HEAD_BYTES: usize = 14;
@@ -28,6 +31,55 @@ pub(crate) const PART_HEAD_BYTES: usize = 14;
 const CHANGE_HEAD_BYTES: usize = 6;
 /// Buffered bytes of a [`PartialBatch`] from which the complete changes among them become a chunk.
 const CHUNK_BYTES: usize = 128 * 1024;
+/// [Bytes](lost_bytes) of the lost keys that a stream reports at a time. Those of all streams fit
+/// into the response to an attachment.
+pub(crate) const MISSING_MAX_BYTES: usize = 48 * 1024;
+
+/// The first part of a primary's message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MessageHeader {
+    /// Number of the attachment that has opened the stream.
+    pub attachment: u64,
+    /// Number of the message within the stream, from 0.
+    pub sequence: u64,
+    pub sent: SendTime,
+    /// Number of lost keys of which the primary has learned in this stream.
+    pub known_missing: u64,
+}
+
+/// A replica's response to all messages of a stream until now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Acknowledgement {
+    pub attachment: u64,
+    /// Number of messages that the replica has applied.
+    pub messages: u64,
+    /// Keys that the replica has lost, and needs as a whole. They are repeated until the primary
+    /// knows them.
+    pub missing: Vec<LostKey>,
+    /// Number of the first of these keys within the stream, from 0.
+    pub first_missing: u64,
+    /// Bytes that the replica asks its primaries to free.
+    pub pressure_bytes: u64,
+    /// The replica has no room for further data.
+    pub is_full: bool,
+    /// The replica refuses all further messages of this stream.
+    pub is_refused: bool,
+}
+
+impl Acknowledgement {
+    /// `None` if the message is malformed, or has more lost keys than a replica may report.
+    pub fn decode(body: &[u8]) -> Option<Self> {
+        let (acknowledgement, _) = message::decode::<Self>(body)?;
+        (lost_bytes(&acknowledgement.missing) <= MISSING_MAX_BYTES).then_some(acknowledgement)
+    }
+}
+
+/// Upper bound of the bytes that lost keys take in a message.
+pub(crate) fn lost_bytes(keys: &[LostKey]) -> usize {
+    keys.iter()
+        .map(|key| key.name.len() + size_of::<u64>())
+        .sum()
+}
 
 /// A part of a changeset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

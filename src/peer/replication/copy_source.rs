@@ -115,7 +115,7 @@ impl<'a> FirstCopy<'a> {
         let list: Vec<Slot> = slots.iter().collect();
         let deadline = node.run_time() + BEGIN_TIMEOUT;
         let export = loop {
-            let is_open = streams.open_stream(to).is_some();
+            let is_open = streams.attachment(to).is_some();
             // A slot that is not served yet may have stale keys.
             let is_ready = is_open && slots.is_subset(&node.hub().cluster.router.served());
             if is_ready && let Some(export) = SlotExport::begin(&node.hub().keyspace, &list) {
@@ -454,9 +454,9 @@ impl<'a> FirstCopy<'a> {
         // The log has all further changes, so clients need not wait for the rest.
         drop(pause);
         self.send_rest().await?;
-        // The number is read before the request. If another stream opens in between, the replica
-        // may drop the copy, and `join` must check that.
-        let stream = streams.open_stream(self.to);
+        // The number is read before the request. A replica that is attached anew in between may
+        // drop the copy, and `join` must check that.
+        let attachment = streams.attachment(self.to);
         let request = RpcRequest::CompleteCopy {
             copy: self.number,
             messages: self.sent_messages,
@@ -467,7 +467,7 @@ impl<'a> FirstCopy<'a> {
         }
         loop {
             self.has_joined =
-                streams.join(self.to, stream, &self.slots, || self.check_current())?;
+                streams.join(self.to, attachment, &self.slots, || self.check_current())?;
             if self.has_joined {
                 return Ok(());
             }

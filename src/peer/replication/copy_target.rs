@@ -6,8 +6,8 @@ use crate::replication::error::RequestRefused;
 use crate::replication::primary_clock::PrimaryClock;
 use crate::rpc::message::{CopyRequest, SendTime};
 use crate::slots::claim::Claim;
+use crate::slots::copies::CopiesOf;
 use crate::slots::ownership::SlotOwnership;
-use crate::slots::replica_slots::CopiesOf;
 use crate::task_yield::{wait_for_shards, wait_for_training, yield_to_others};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
@@ -127,8 +127,9 @@ impl IncomingCopy {
 
     /// Hold the result while keys are changed: the slot table may change within a step, too.
     fn claim(&self) -> Result<Claim, &'static str> {
+        let slots = self.slots.iter().collect();
         self.ownership
-            .claim(self.primary, &self.slots, |copies| self.is_among(copies))
+            .claim(self.primary, slots, |copies, _| self.is_among(copies))
             .ok_or(COPY_ENDED)
     }
 

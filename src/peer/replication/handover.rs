@@ -223,7 +223,7 @@ impl HandOver<'_> {
             {
                 return Ok(());
             }
-            self.node.hub().replication.flush_requests().notify_one();
+            streams.flush();
             // The slot table may also release a replica.
             let _ = timeout(RETRY, progress).await;
         }

@@ -238,7 +238,7 @@ impl Repair {
         let streams = self.node.streams();
         let positions =
             streams.log_positions(&self.slots.intersection(&streams.slots(self.replica)));
-        self.node.hub().replication.flush_requests().notify_one();
+        streams.flush();
         let waiting = async {
             while !streams.has_applied(self.replica, &positions) {
                 sleep(APPLIED_CHECK).await;

@@ -1,99 +1,222 @@
-//! Sender: seals the logs of changed shards, and sends their changesets to each replica.
+//! Sender: the task with which a worker replicates its share of the shards.
 //!
-//! One task closes changesets, and each replica has a task that sends them. Writes are batched for
-//! `GATHER`, or until a reply waits for them and the last messages are answered.
-//! A replica without credit gets no changesets. They stay in the log, which is bounded. Even SETs
-//! of new keys wait for a replica that lags.
+//! It seals the logs, encrypts and sends their changesets, and reads the acknowledgements, all on
+//! the worker's thread. A reply that waits for a replica wakes it. It then runs behind the
+//! connections that are ready, so all their writes share a message.
 //!
-//! These tasks share one replication thread. While the streams rest, they wait for the next write.
+//! Changes for which no reply waits leave at most once in `GATHER`, and reads once a second.
+//!
+//! The task must never keep its worker. It waits for no socket, and for a lock only briefly. A turn
+//! sends one message to each replica, and another thread encodes large collections.
 
 use std::future::poll_fn;
+use std::mem::take;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use futures_util::FutureExt;
+use tokio::task::{JoinHandle, yield_now};
+use tokio::time::{Sleep, sleep};
 
 use crate::node::Node;
-use crate::replication::receiver::RESPONSE_WAIT;
-use crate::replication::stream::{KEEPALIVE, MESSAGE_BYTES, Reach};
-use crate::replication::streams::UnsealedShards;
-use crate::rpc::client::RpcError;
-use crate::rpc::message::{self, RpcRequest, RpcResponse, SendTime};
-use crate::task_yield::{LOCK_WAIT, run_blocking, yield_to_others};
-use crate::tick::{self, TICK};
-use crate::transport::pool::{LinkError, Occupant};
-use crate::transport::threads::run_on;
+use crate::replication::streams::LeftShards;
+use crate::replication::streams::share::{RESTING_CHECK, Share};
+use crate::task_yield::LOCK_WAIT;
 use larder_base::clock::MonoTime;
-use larder_cluster::id::NodeProcess;
 use larder_store::keyspace::Keyspace;
 use larder_store::shard_set::ShardSet;
 
-/// Time for which changes gather in a changeset if no reply waits for them. A longer time spreads
-/// the fixed cost of a message over more writes, but a crash loses more of them.
+/// Shortest time between two changesets if no reply waits for them. A longer time spreads the fixed
+/// cost of a message over more writes, but a crash loses more of them.
 const GATHER: Duration = Duration::from_millis(3);
-/// The same after a time without changes, while a replica is behind.
-const IDLE_GATHER: Duration = Duration::from_millis(10);
-/// Time without changes from which the longer pause is used.
-const IDLE_AFTER: Duration = Duration::from_secs(1);
-/// Time between two checks for an overdue response, unless the streams rest.
-const RESPONSE_CHECK: Duration = Duration::from_millis(500);
-/// Message buffers up to this size are reused, which avoids page faults.
-const RETAINED_BYTES_MAX: usize = 4 * MESSAGE_BYTES;
-/// Timeout of the request that opens a stream.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Shortest time between two streams.
-const REOPEN: Duration = Duration::from_millis(2);
-/// Pause before a retry.
-const RETRY: Duration = Duration::from_millis(50);
+/// Time between two changesets with the reads, which replicas need for the order of eviction. It is
+/// shorter than [`RESTING_CHECK`], so that each check of a share at rest sends them.
+const READS_PERIOD: Duration = RESTING_CHECK.saturating_sub(Duration::from_millis(100));
 
-/// Seals the changes of all replicated slots.
-pub(crate) async fn seal_changesets(node: Arc<Node>) {
-    let hub = node.hub();
-    let streams = node.streams();
-    let mut unsealed = UnsealedShards::default();
-    let mut changed_at = MonoTime::ZERO;
-    let mut activity = streams.subscribe_to_activity();
+/// Replicates the share of a worker, if it has one.
+pub(crate) async fn send_changes(node: Arc<Node>, worker: usize) {
+    if worker >= node.streams().share_count() {
+        return;
+    }
+
+    let keyspace = &node.hub().keyspace;
+    let is_own = |shard: &usize| keyspace.log_signals.reader_of(*shard) == worker;
+    let shards: ShardSet = (0..keyspace.shards()).filter(is_own).collect();
+    let mut sender = Sender {
+        node: &node,
+        number: worker,
+        shards,
+        is_new: true,
+        // An earlier thread of this worker may have left any shard unsealed.
+        left: LeftShards {
+            unfinished: shards,
+            ..LeftShards::default()
+        },
+        long_seal: None,
+        pause: None,
+        next_check: None,
+        sealed_at: MonoTime::ZERO,
+        reads_sealed_at: MonoTime::ZERO,
+        payload: Vec::new(),
+    };
 
     loop {
-        if unsealed == UnsealedShards::default() && !*activity.borrow_and_update() {
-            tokio::select! {
-                biased;
-                () = poll_fn(|cx| hub.keyspace.poll_logged_shards(cx)) => {}
-                _ = activity.changed() => {}
-            }
-            changed_at = hub.clock.mono_time();
-        }
-
-        if unsealed.unfinished.is_empty() {
-            let is_idle = hub.clock.mono_time() > changed_at + IDLE_AFTER;
-            let pause = if is_idle { IDLE_GATHER } else { GATHER };
-            let flush = async {
-                hub.replication.flush_requests().notified().await;
-                // This is a group commit: the writes that arrive during one round trip share the
-                // next message.
-                streams.wait_for_responses().await;
-            };
-            // Either way there may be changes.
-            let _ = timeout(pause, flush).await;
-        }
-
-        let changed = hub.keyspace.take_logged_shards();
-        if !changed.is_empty() {
-            changed_at = hub.clock.mono_time();
-        }
-        unsealed = streams.seal(changed | unsealed.all());
-
-        // Large collections take long to encode, so another thread seals their shards.
-        if !unsealed.long.is_empty() {
-            let hub = Arc::clone(hub);
-            run_blocking(move || seal_batches(&hub.keyspace, unsealed.long)).await;
-            unsealed = streams.seal(unsealed.all());
-        }
-
-        yield_to_others().await;
+        poll_fn(|cx| sender.turn(cx)).await;
+        // The runtime polls the sockets, and serves the clients.
+        yield_now().await;
     }
+}
+
+struct Sender<'a> {
+    node: &'a Node,
+    /// The number of the worker, and of its share.
+    number: usize,
+    shards: ShardSet,
+    /// It has had no turn yet.
+    is_new: bool,
+    left: LeftShards,
+    long_seal: Option<LongSeal>,
+    /// Runs while changes gather, or a lock is taken.
+    pause: Option<Pin<Box<Sleep>>>,
+    next_check: Option<Check>,
+    sealed_at: MonoTime,
+    reads_sealed_at: MonoTime,
+    payload: Vec<u8>,
+}
+
+/// Shards that another thread seals.
+struct LongSeal {
+    shards: ShardSet,
+    task: JoinHandle<()>,
+}
+
+struct Check {
+    period: Duration,
+    timer: Pin<Box<Sleep>>,
+}
+
+impl Sender<'_> {
+    /// Does the work that is due. Is ready if more is left; otherwise the task is woken for it.
+    fn turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let signals = &self.node.hub().keyspace.log_signals;
+        let signal = signals.of_reader(self.number);
+        if self.is_new {
+            signal.register(cx.waker());
+        }
+
+        let has_paused = self.pause.take_if(|pause| is_over(pause, cx)).is_some();
+        let Some(mut share) = self.node.streams().try_lock_share(self.number) else {
+            return self.pause_for(LOCK_WAIT, cx);
+        };
+        if take(&mut self.is_new) {
+            share.move_links();
+        }
+
+        // Acknowledgements come first, because they make room for messages, and because the check
+        // must not miss one that has arrived.
+        let mut has_more = share.receive(cx);
+        let check = self
+            .next_check
+            .take_if(|check| is_over(&mut check.timer, cx));
+        if check.is_some() {
+            share.check();
+        }
+
+        let now = self.node.clock().mono_time();
+        let has_reads = check.is_some() && now >= self.reads_sealed_at + READS_PERIOD;
+        let mut shards = take(&mut self.left.unfinished) | self.finish_long_seal(cx);
+        if has_reads {
+            self.reads_sealed_at = now;
+            self.payload = Vec::new();
+            shards |= self.shards;
+        }
+        let has_gathered = has_paused || now >= self.sealed_at + GATHER;
+        if signal.is_urgent() || signal.has_changes() && (has_gathered || has_reads) {
+            self.sealed_at = now;
+            shards |= signal.take_changed();
+        }
+        if has_paused {
+            shards |= self.left.locked;
+        }
+        self.seal(&mut share, shards, has_reads);
+
+        has_more |= share.send(cx, &mut self.payload, &mut self.left);
+        share.publish_progress();
+        share.release(&mut self.left);
+        has_more |= self.plan_check(&mut share, cx);
+        drop(share);
+
+        if has_more || !self.left.unfinished.is_empty() || self.start_long_seal() {
+            Poll::Ready(())
+        } else if !self.left.locked.is_empty() {
+            self.pause_for(LOCK_WAIT, cx)
+        } else if signal.has_changes() {
+            self.pause_for((self.sealed_at + GATHER).since(now), cx)
+        } else {
+            self.pause = None;
+            Poll::Pending
+        }
+    }
+
+    /// Seals these shards, except those that wait for another thread to do so.
+    fn seal(&mut self, share: &mut Share, shards: ShardSet, has_reads: bool) {
+        let running = self.long_seal.as_ref().map(|seal| seal.shards);
+        let busy = self.left.long | running.unwrap_or_default();
+        // They are sealed again afterwards, so they need no timer.
+        self.left.locked = self.left.locked.without(busy);
+        share.seal(shards.without(busy), has_reads, &mut self.left);
+    }
+
+    /// Lets another thread seal the shards with large collections. Returns whether one has begun.
+    fn start_long_seal(&mut self) -> bool {
+        if self.long_seal.is_some() || self.left.long.is_empty() {
+            return false;
+        }
+
+        let shards = take(&mut self.left.long);
+        let keyspace = Arc::clone(&self.node.hub().keyspace);
+        let threads = self.node.threads().replication(self.number);
+        let task = threads.spawn_blocking(move || seal_batches(&keyspace, shards));
+        self.long_seal = Some(LongSeal { shards, task });
+        true
+    }
+
+    /// The shards whose seal on another thread has just ended.
+    fn finish_long_seal(&mut self, cx: &mut Context<'_>) -> ShardSet {
+        // After a panic there, the shard is empty, and its log is sealed like any other.
+        let has_ended = |seal: &mut LongSeal| seal.task.poll_unpin(cx).is_ready();
+        let ended = self.long_seal.take_if(has_ended);
+        ended.map_or(ShardSet::EMPTY, |seal| seal.shards)
+    }
+
+    /// Sets the timer for the next check. Returns whether that is due already.
+    fn plan_check(&mut self, share: &mut Share, cx: &mut Context<'_>) -> bool {
+        let period = share.check_period();
+        if period == self.next_check.as_ref().map(|check| check.period) {
+            return false;
+        }
+
+        self.next_check = period.map(|period| {
+            share.expect_check(period);
+            let timer = Box::pin(sleep(period));
+            Check { period, timer }
+        });
+        let check = self.next_check.as_mut();
+        check.is_some_and(|check| is_over(&mut check.timer, cx))
+    }
+
+    /// Asks for a turn after this time, unless a pause is under way already.
+    fn pause_for(&mut self, time: Duration, cx: &mut Context<'_>) -> Poll<()> {
+        let pause = self.pause.get_or_insert_with(|| Box::pin(sleep(time)));
+        pause.as_mut().poll(cx)
+    }
+}
+
+/// Whether a timer has expired. Otherwise it wakes the task then.
+fn is_over(timer: &mut Pin<Box<Sleep>>, cx: &mut Context<'_>) -> bool {
+    timer.as_mut().poll(cx).is_ready()
 }
 
 /// Encodes all pending changes of these shards. Skips a shard that a command or script has locked:
@@ -105,149 +228,6 @@ fn seal_batches(keyspace: &Keyspace, shards: ShardSet) {
             if is_reserved || guard.seal().is_none_or(|changeset| changeset.ends_batch) {
                 break;
             }
-        }
-    }
-}
-
-/// Sends the changes of its slots to a replica, as long as the node has a stream to it. Run it on
-/// the control thread, so that no stream opens between two awaits of the tasks there.
-pub(crate) async fn send_changes(node: Arc<Node>, to: NodeProcess) {
-    let Some(wake) = node.streams().wake_signal(to) else {
-        return;
-    };
-
-    while is_current(&node, to, &wake) {
-        let opened_at = node.clock().mono_time();
-        if !open(&node, to).await {
-            sleep(RETRY).await;
-            continue;
-        }
-
-        let sending = send_messages(Arc::clone(&node), to, Arc::clone(&wake));
-        tokio::select! {
-            biased;
-            () = run_on(node.threads().sealing(), sending) => {}
-            () = fetch_responses(&node, to) => {}
-            // An idle stream would notice the crash of its replica only after a write has run.
-            () = node.rpc().pool().wait_for_disconnect(to.id) => {}
-        }
-
-        // A replica may refuse each stream.
-        if node.clock().mono_time() < opened_at + REOPEN {
-            sleep(REOPEN).await;
-        }
-    }
-}
-
-/// Fetches the responses of a replica while its link to this node is broken. So a node whose port
-/// is closed keeps its replicas, and can hand its slots over. Runs as long as the node.
-async fn fetch_responses(node: &Node, from: NodeProcess) {
-    let mut tables = node.ownership().subscribe();
-    let request = RpcRequest::Changesets {
-        stream: 0,
-        sequence: 0,
-        sent: SendTime::default(),
-        known_missing: 0,
-    };
-    let limit = 2 * RESPONSE_WAIT;
-
-    while tables
-        .wait_for(|table| table.is_link_broken(from.id, node.id()))
-        .await
-        .is_ok()
-    {
-        let reply = node.rpc().call(from.id, &request, &[], limit).await;
-        match reply
-            .as_ref()
-            .ok()
-            .and_then(|reply| message::decode::<RpcRequest>(&reply.payload))
-        {
-            Some((response, _)) => node.streams().receive_applied(from, &response),
-            None => sleep(RETRY).await,
-        }
-    }
-}
-
-/// Whether the stream with this signal exists. A later one to the same process has another signal,
-/// and a task of its own.
-fn is_current(node: &Node, to: NodeProcess, wake: &Arc<Notify>) -> bool {
-    node.streams()
-        .wake_signal(to)
-        .is_some_and(|current| Arc::ptr_eq(&current, wake))
-}
-
-/// Sends messages until the stream is closed.
-async fn send_messages(node: Arc<Node>, to: NodeProcess, wake: Arc<Notify>) {
-    let streams = node.streams();
-    let activity = streams.subscribe_to_activity();
-    let mut buffer = Vec::new();
-
-    while is_current(&node, to, &wake) && streams.open_stream(to).is_some() {
-        if streams.next_message(to, &mut buffer) {
-            let message = Bytes::from(std::mem::take(&mut buffer));
-            if let Err(error) = node.rpc().replicate(to.id, message.clone()).await {
-                tracing::debug!("cannot send changes to a replica: {error}");
-                streams.close(to);
-            }
-            buffer = reclaim(message);
-        } else if streams.open_stream(to).is_some() {
-            // After the timeout, the next call sends a heartbeat or detects an unresponsive
-            // replica. An idle stream frees its buffer.
-            let wait = if *activity.borrow() {
-                RESPONSE_CHECK
-            } else {
-                KEEPALIVE + TICK
-            };
-            if tick::wait_for(wait, wake.notified()).await.is_none() {
-                buffer = Vec::new();
-            }
-        }
-    }
-}
-
-/// The buffer of a message that was sent, for the next one; empty if it is too large or still in
-/// use.
-fn reclaim(message: Bytes) -> Vec<u8> {
-    let buffer = message
-        .try_into_mut()
-        .ok()
-        .filter(|buffer| buffer.capacity() <= RETAINED_BYTES_MAX);
-    buffer.map(Vec::from).unwrap_or_default()
-}
-
-/// Opens a stream to a replica. Returns whether it is open.
-async fn open(node: &Arc<Node>, to: NodeProcess) -> bool {
-    let Some((number, request)) = node.streams().reopen(to) else {
-        return false;
-    };
-
-    match node
-        .rpc()
-        .call(to.id, &request, &[], OPEN_TIMEOUT)
-        .await
-        .map(|reply| reply.response)
-    {
-        Ok(RpcResponse::Refused(reason)) => {
-            tracing::debug!(
-                "node {} refuses a stream of changes: {reason}",
-                to.id.short()
-            );
-            false
-        }
-        Ok(response) => node.streams().open(to, number, &response),
-        Err(error) => {
-            tracing::debug!("cannot open a stream of changes: {error}");
-            node.streams().set_reach(to, Reach::Disconnected);
-            if let RpcError::Connection {
-                address,
-                error: LinkError::Unreachable(_),
-                ..
-            } = error
-                && node.rpc().pool().identify(address).await == Occupant::None
-            {
-                node.streams().set_reach(to, Reach::Gone);
-            }
-            false
         }
     }
 }

@@ -12,9 +12,10 @@ use bytes::Bytes;
 use super::message::{self, RpcRequest, RpcResponse};
 use crate::transport::frame::LinkClass;
 use crate::transport::pool::{ConnectionPool, Destination, LinkError};
+use crate::transport::stream_link::StreamLink;
 use larder_base::limits::CLUSTER_NODES_MAX;
 use larder_base::lock::RwLock;
-use larder_cluster::id::NodeId;
+use larder_cluster::id::{NodeId, NodeProcess};
 
 /// Reason that a request or notification failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -146,31 +147,29 @@ impl RpcClient {
     /// # Errors
     /// The node has no known address, or the message was not sent.
     pub async fn publish(&self, to: NodeId, body: Bytes) -> Result<(), RpcError> {
-        self.notify_with_backpressure(LinkClass::Publish, to, body)
-            .await
-    }
-
-    /// Sends changes to a replica: `body` is an encoded [`RpcRequest::Changesets`]. Waits until it
-    /// is written to the connection.
-    ///
-    /// # Errors
-    /// The node has no known address, or the message was not sent.
-    pub(crate) async fn replicate(&self, to: NodeId, body: Bytes) -> Result<(), RpcError> {
-        self.notify_with_backpressure(LinkClass::Replication, to, body)
-            .await
-    }
-
-    async fn notify_with_backpressure(
-        &self,
-        class: LinkClass,
-        to: NodeId,
-        body: Bytes,
-    ) -> Result<(), RpcError> {
         let address = self.address(to).ok_or(RpcError::UnknownAddress(to))?;
-        let destination = Destination::node(address, to).with_class(class);
+        let destination = Destination::node(address, to).with_class(LinkClass::Publish);
         let sent = self.pool.notify_with_backpressure(destination, body).await;
         sent.map_err(|error| RpcError::Connection {
             node: to,
+            address,
+            error,
+        })
+    }
+
+    /// Opens the link for the stream of one of this node's senders to a replica.
+    ///
+    /// # Errors
+    /// The node has no known address, or that process does not answer there.
+    pub(crate) async fn dial_stream(
+        &self,
+        to: NodeProcess,
+        sender: u8,
+    ) -> Result<StreamLink, RpcError> {
+        let address = self.address(to.id).ok_or(RpcError::UnknownAddress(to.id))?;
+        let link = self.pool.dial_stream(address, to, sender).await;
+        link.map_err(|error| RpcError::Connection {
+            node: to.id,
             address,
             error,
         })

@@ -117,11 +117,13 @@ pub enum RpcRequest {
         messages: u64,
         scope: Scope,
     },
-    /// Opens the stream of changes from a primary to a replica, and ends the earlier one.
+    /// Opens the streams of changes from a primary to a replica, and ends the earlier ones.
     Attach {
-        /// Number of the stream; higher for each later one of the same process.
-        stream: u64,
-        /// Slots of the stream, as ascending ranges. The replica drops its copies of the sender's
+        /// Number of the attachment; higher for each later one of the same process.
+        attachment: u64,
+        /// Number of streams, one from each sender. It is the same in all requests of a process.
+        streams: u8,
+        /// Slots of the streams, as ascending ranges. The replica drops its copies of the primary's
         /// other slots.
         slots: Vec<(u16, u16)>,
         /// Slots whose copies the replica keeps, also without further changes, as ascending ranges.
@@ -133,37 +135,6 @@ pub enum RpcRequest {
         /// Version of the sender's slot table. The replica needs this one or a later one: it may
         /// own some of the slots by now, with the keys of its copies.
         table: TableVersion,
-    },
-    /// Changes of replicated slots, in the payload: see [`crate::replication::changesets`].
-    ///
-    /// As a request it has no changes, and comes from a primary that the replica cannot reach. The
-    /// payload of the response is the next [`Self::Applied`], if there is one soon.
-    Changesets {
-        stream: u64,
-        /// Number of the message within the stream, from 0.
-        sequence: u64,
-        sent: SendTime,
-        /// Number of lost keys of which the primary has learned in this stream.
-        known_missing: u64,
-    },
-    /// A replica's response to [`Self::Changesets`], as a notification.
-    Applied {
-        stream: u64,
-        /// Number of messages that the replica has applied.
-        messages: u64,
-        /// Bytes that the primary may send beyond these messages.
-        credit: u32,
-        /// Keys that the replica has lost, and needs as a whole. They are repeated until the
-        /// primary knows them.
-        missing: Vec<LostKey>,
-        /// Number of the first of these keys within the stream, from 0.
-        first_missing: u64,
-        /// Bytes that the replica asks its primaries to free.
-        pressure_bytes: u64,
-        /// The replica has no room for further data.
-        is_full: bool,
-        /// The replica refuses all further messages of this stream.
-        is_refused: bool,
     },
     /// Start of a first copy: the replica prepares the slots.
     PrepareCopy(CopyRequest),
@@ -294,16 +265,14 @@ pub enum RpcResponse {
     },
     /// A checksum for each requested slot or key.
     Checksums(Vec<u64>),
-    /// A stream of changes is open.
+    /// The streams of changes are open.
     Attached {
-        /// Slots of the stream of which the replica has a complete copy, as ascending ranges.
+        /// Slots of the streams of which the replica has a complete copy, as ascending ranges.
         slots: Vec<(u16, u16)>,
         /// For each shard of the primary, the last changeset that the replica has applied.
         changesets: Vec<(u8, u64)>,
-        /// Bytes that the primary may send before the replica has applied them.
-        credit: u32,
-        /// The first lost keys of this stream, which the replica needs as a whole.
-        missing: Vec<LostKey>,
+        /// For each stream its first lost keys, which the replica needs as a whole.
+        missing: Vec<Vec<LostKey>>,
     },
     /// A first copy is complete, except for these keys, which the replica needs as a whole.
     CopyCompleted {

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use crate::slots::copies::CopiesOf;
 use crate::slots::ownership::SlotOwnership;
-use crate::slots::replica_slots::CopiesOf;
 use larder_base::invariant;
+use larder_base::slot::Slot;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
 
@@ -22,7 +23,7 @@ const STOP_CHECK: Duration = Duration::from_millis(1);
 /// that it has received in the meantime.
 pub struct Claim {
     ownership: Arc<SlotOwnership>,
-    slots: SlotSet,
+    slots: Vec<Slot>,
     /// Revision of the copies at the begin.
     revision: u64,
 }
@@ -31,7 +32,7 @@ pub struct Claim {
 /// value is dropped.
 pub struct BatchInProgress<'a> {
     ownership: &'a SlotOwnership,
-    slots: &'a SlotSet,
+    slots: Box<SlotSet>,
 }
 
 impl SlotOwnership {
@@ -40,19 +41,33 @@ impl SlotOwnership {
     pub fn claim(
         self: &Arc<Self>,
         primary: NodeId,
-        slots: &SlotSet,
-        is_valid: impl FnOnce(&CopiesOf) -> bool,
+        slots: Vec<Slot>,
+        is_valid: impl FnOnce(&CopiesOf, &[Slot]) -> bool,
     ) -> Option<Claim> {
         let mut state = self.state.lock();
-        let copies = self.present_copies(&mut state, primary);
-        if !is_valid(&copies) || state.claimed.intersects(slots) {
+        self.drop_flushed_copies(&mut state);
+        // Each message of a stream has a claim, which must not cost operations on whole sets.
+        if !state.copies.by_primary.contains_key(&primary) {
+            let copies = self.present_copies(&mut state, primary);
+            state.copies.by_primary.insert(primary, copies);
+        }
+        debug_assert!({
+            let present = self.present_copies(&mut state, primary);
+            let known = state.copies.by_primary.get(&primary);
+            known.is_none_or(|known| known.complete == present.complete)
+        });
+
+        let is_claimed = slots.iter().any(|slot| state.claimed.contains(*slot));
+        if is_claimed || !is_valid(state.copies.by_primary.get(&primary)?, &slots) {
             return None;
         }
-        state.claimed = state.claimed.union(slots);
+        for slot in &slots {
+            state.claimed.insert(*slot);
+        }
         Some(Claim {
             ownership: Arc::clone(self),
-            slots: slots.clone(),
-            revision: copies.revision,
+            slots,
+            revision: state.copies.revision,
         })
     }
 
@@ -69,13 +84,13 @@ impl Claim {
     /// Begins an atomic batch in some of the claimed slots. `None` if this node has stopped: its
     /// snapshot will have these copies as complete ones, so they must never have half of an atomic
     /// batch.
-    pub fn begin_batch<'a>(&'a self, slots: &'a SlotSet) -> Option<BatchInProgress<'a>> {
+    pub fn begin_batch(&self, slots: Box<SlotSet>) -> Option<BatchInProgress<'_>> {
         let ownership = &*self.ownership;
         let mut state = ownership.state.lock();
         if ownership.hub.cluster.router.is_stopped() {
             return None;
         }
-        state.copies.in_batch = state.copies.in_batch.union(slots);
+        state.copies.in_batch = state.copies.in_batch.union(&slots);
         ownership.publish_readable_copies(&state);
         Some(BatchInProgress { ownership, slots })
     }
@@ -84,7 +99,7 @@ impl Claim {
 impl Drop for BatchInProgress<'_> {
     fn drop(&mut self) {
         let mut state = self.ownership.state.lock();
-        state.copies.in_batch = state.copies.in_batch.without(self.slots);
+        state.copies.in_batch = state.copies.in_batch.without(&self.slots);
         self.ownership.publish_readable_copies(&state);
     }
 }
@@ -94,17 +109,19 @@ impl Drop for Claim {
         let ownership = &*self.ownership;
         let mut state = ownership.state.lock();
         invariant::check(
-            self.slots.is_subset(&state.claimed),
+            self.slots.iter().all(|slot| state.claimed.contains(*slot)),
             "a slot has one claim at a time",
         );
-        state.claimed = state.claimed.without(&self.slots);
+        for slot in &self.slots {
+            state.claimed.remove(*slot);
+        }
         // A purge or a take-over can have waited for this claim only if the copies or the table
         // have changed.
         if state.copies.revision == self.revision {
             return;
         }
         ownership.has_dirty_slots.notify_one();
-        if self.slots.iter().any(|slot| state.view.is_local(slot)) {
+        if self.slots.iter().any(|slot| state.view.is_local(*slot)) {
             ownership
                 .hub
                 .cluster

@@ -1,6 +1,7 @@
 //! State of the copies that this node has of other nodes' slots.
 //! [`replica_slots`](super::replica_slots) reports the events to it.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use larder_cluster::copies::{CopyStates, ForbiddenTransition, LocalCopy};
@@ -17,6 +18,17 @@ pub(super) struct Copies {
     pub planned: SlotSet,
     /// Grows with each change of the copies or of the slot table.
     pub revision: u64,
+    /// The copies of some primaries at this revision.
+    pub by_primary: BTreeMap<NodeId, CopiesOf>,
+}
+
+/// The copies that this node has of one primary's slots.
+#[derive(Default)]
+pub struct CopiesOf {
+    /// The revision of all copies at the time of the call.
+    pub revision: u64,
+    pub replica_slots: SlotSet,
+    pub complete: SlotSet,
 }
 
 /// Logs the transitions that the copies on a node must not make. A test fails on them.

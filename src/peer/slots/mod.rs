@@ -11,7 +11,7 @@
 
 pub mod claim;
 pub mod client_notices;
-pub(crate) mod copies;
+pub mod copies;
 mod eviction_delay;
 pub mod ownership;
 pub mod pause;

@@ -10,21 +10,12 @@
 
 use std::sync::Arc;
 
-use crate::slots::copies::report_forbidden;
+use crate::slots::copies::{CopiesOf, report_forbidden};
 use crate::slots::ownership::{OwnershipState, SlotOwnership};
 use larder_cluster::copies::{LocalCopy, LocalEvent};
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::SlotTable;
-
-/// The copies that this node has of one primary's slots.
-#[derive(Default)]
-pub struct CopiesOf {
-    /// [`SlotOwnership::copies_revision`] at the time of the call.
-    pub revision: u64,
-    pub replica_slots: SlotSet,
-    pub complete: SlotSet,
-}
 
 impl SlotOwnership {
     /// Adjusts the copies to a new slot table. This node has owned the `lost` slots.
@@ -175,6 +166,7 @@ impl SlotOwnership {
     pub(super) fn publish_copies(&self, state: &mut OwnershipState) {
         let router = &self.hub.cluster.router;
         state.copies.revision += 1;
+        state.copies.by_primary.clear();
         self.changes.send_replace(());
         self.publish_readable_copies(state);
         // FLUSHALL waits for these slots. They have no log here yet, so their replicas would miss

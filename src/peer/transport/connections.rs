@@ -19,7 +19,7 @@ use larder_cluster::id::NodeId;
 
 /// Counters of the unsent bytes of a connection.
 #[derive(Debug, Default)]
-pub(crate) struct SendBacklog {
+pub(crate) struct UnsentBytes {
     /// Bytes of replies in the queue.
     queued: AtomicU64,
     /// Encrypted bytes that the socket has not accepted yet.
@@ -28,7 +28,7 @@ pub(crate) struct SendBacklog {
     buffers: AtomicU64,
 }
 
-impl SendBacklog {
+impl UnsentBytes {
     /// Records the encrypted bytes and the capacity of the buffers.
     pub(crate) fn set_encrypted(&self, encrypted: usize, buffers: usize) {
         self.encrypted.store(encrypted as u64, Ordering::Relaxed);
@@ -39,7 +39,7 @@ impl SendBacklog {
     pub(crate) fn queue(self: &Arc<Self>, bytes: usize) -> QueuedBytes {
         self.queued.fetch_add(bytes as u64, Ordering::Relaxed);
         QueuedBytes {
-            backlog: Arc::clone(self),
+            unsent: Arc::clone(self),
             bytes: bytes as u64,
         }
     }
@@ -47,13 +47,13 @@ impl SendBacklog {
 
 /// Guard of a queued message.
 pub(crate) struct QueuedBytes {
-    backlog: Arc<SendBacklog>,
+    unsent: Arc<UnsentBytes>,
     bytes: u64,
 }
 
 impl Drop for QueuedBytes {
     fn drop(&mut self) {
-        self.backlog.queued.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.unsent.queued.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -76,12 +76,14 @@ pub struct PeerConnectionState {
 pub(crate) struct PeerConnection {
     pub node: NodeId,
     pub class: LinkClass,
+    /// Whether this node opened the connection.
+    pub is_outgoing: bool,
     /// Time of the handshake.
     pub since: UnixTime,
     /// Unsent bytes, without those in the queue of an outbound connection.
-    pub backlog: Arc<SendBacklog>,
-    /// Free part of an outbound connection's queue of [`PEER_QUEUE_BYTES`]; `None` for an inbound
-    /// connection.
+    pub unsent: Arc<UnsentBytes>,
+    /// Free part of an outbound connection's queue of [`PEER_QUEUE_BYTES`]; `None` for a
+    /// connection without one.
     pub byte_budget: Option<Arc<Semaphore>>,
 }
 
@@ -92,16 +94,16 @@ impl PeerConnection {
             .byte_budget
             .as_ref()
             .map_or(0, |budget| PEER_QUEUE_BYTES - budget.available_permits());
-        let queued = of(&self.backlog.queued) + used as u64;
-        let encrypted = of(&self.backlog.encrypted);
+        let queued = of(&self.unsent.queued) + used as u64;
+        let encrypted = of(&self.unsent.encrypted);
         PeerConnectionState {
             node: self.node,
             class: self.class,
-            outgoing: self.byte_budget.is_some(),
+            outgoing: self.is_outgoing,
             since: self.since,
             used_bytes: queued + encrypted,
             // The counters are read one after the other: never report less than the used bytes.
-            allocated_bytes: queued + of(&self.backlog.buffers).max(encrypted),
+            allocated_bytes: queued + of(&self.unsent.buffers).max(encrypted),
         }
     }
 }

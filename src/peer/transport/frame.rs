@@ -48,8 +48,9 @@ pub enum LinkClass {
     Bulk,
     /// Messages that clients publish.
     Publish,
-    /// Changes for replicas, for which replies to clients may wait.
-    Replication,
+    /// The stream of changes from the sender with this number, and its acknowledgements. After the
+    /// hellos, such a link leaves the pool.
+    Replication(u8),
     /// Requests that a gateway forwards. After the hellos, such a link leaves the pool and has no
     /// messages.
     Gateway,
@@ -60,13 +61,13 @@ impl LinkClass {
         Self::Control,
         Self::Bulk,
         Self::Publish,
-        Self::Replication,
+        Self::Replication(0),
         Self::Gateway,
     ];
 
-    /// Whether the connections run on the replication threads.
+    /// Whether the replication threads serve the connections that this node accepts.
     pub(crate) fn carries_client_data(self) -> bool {
-        matches!(self, Self::Bulk | Self::Publish | Self::Replication)
+        matches!(self, Self::Bulk | Self::Publish | Self::Replication(_))
     }
 
     /// Maximum length of a message body.
@@ -75,7 +76,7 @@ impl LinkClass {
             Self::Control => PEER_CONTROL_MAX_BYTES,
             Self::Bulk => PEER_BULK_MAX_BYTES,
             Self::Publish => PEER_PUBLISH_MAX_BYTES,
-            Self::Replication => PEER_REPLICATION_MAX_BYTES,
+            Self::Replication(_) => PEER_REPLICATION_MAX_BYTES,
             Self::Gateway => 0,
         }
     }

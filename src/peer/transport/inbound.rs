@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::io::{ReadHalf, WriteHalf};
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
@@ -22,10 +23,11 @@ use tracing::{debug, error, warn};
 use super::frame::{IDENTIFY_PORT, LinkClass, MessageKind, PeerHello, WireMessage};
 use super::gateway::into_link;
 use super::net::{ByteStream, PeerListener};
-use crate::transport::connections::{PeerConnection, QueuedBytes, SendBacklog};
+use crate::transport::connections::{PeerConnection, QueuedBytes, UnsentBytes};
 use crate::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
 use crate::transport::peer_error::PeerError;
 use crate::transport::shared::{Identity, InboundKey, PoolState, RequestHandler, next_tick};
+use crate::transport::stream_link::StreamLink;
 use crate::transport::threads::run_on;
 use larder_base::clock::Clock;
 use larder_base::limits::{
@@ -98,7 +100,11 @@ async fn handle_connection(
         if !session.peer.class.carries_client_data() {
             return session.run_while_allowed(&inner, handler).await;
         }
-        let thread = inner.threads.receiving(session.peer.node_id).clone();
+        let thread = match session.peer.class {
+            LinkClass::Replication(sender) => inner.threads.applying(session.peer.node_id, sender),
+            _ => inner.threads.receiving(session.peer.node_id),
+        };
+        let thread = thread.clone();
         let moved = async move {
             let (sender, receiver) =
                 noise::move_to_this_thread((session.sender, session.receiver))?;
@@ -220,33 +226,53 @@ impl InboundConnection {
             self.peer.class,
             self.peer.dialed_addr,
         );
-        let entry = Registration::new(inner, key)?;
+        let Registration { replaced, _guard } = Registration::new(inner, key)?;
         let has_received = self.receiver.has_received();
-        let (replies, queue) = mpsc::channel(PEER_QUEUE_MAX);
         retry_outbound(inner, self.peer.peer_addr);
-        let hello_to = self.peer.class;
-        let backlog = self.sender.backlog();
-        let _stands = inner.connections.register(PeerConnection {
+
+        tokio::select! {
+            end = self.exchange(inner, handler) => end,
+            end = close_when_idle(&inner.clock, &has_received) => Err(end),
+            _ = replaced => Err(PeerError::Replaced.into()),
+        }
+    }
+
+    /// Serves the messages of the connection.
+    async fn exchange(
+        self,
+        inner: &Arc<PoolState>,
+        handler: Arc<dyn RequestHandler>,
+    ) -> Result<Infallible, DisconnectReason> {
+        let class = self.peer.class;
+        let unsent = self.sender.unsent();
+        let registration = inner.connections.register(PeerConnection {
             node: self.peer.node_id,
-            class: self.peer.class,
+            class,
+            is_outgoing: false,
             since: inner.clock.unix_time(),
-            backlog: backlog.clone(),
+            unsent: unsent.clone(),
             byte_budget: None,
         });
+
+        if let LinkClass::Replication(sender) = class {
+            let link = StreamLink::new((self.sender, self.receiver), registration);
+            let serving = handler.serve_stream(self.peer.process(), sender, link);
+            // In a task of its own, a message does not poll all that may end the connection.
+            return Err(run_on(&Handle::current(), serving).await);
+        }
+
+        let (replies, queue) = mpsc::channel(PEER_QUEUE_MAX);
         let reading = InboundReader {
             inner,
             handler,
             replies,
             byte_budget: Arc::new(Semaphore::new(PEER_INFLIGHT_BYTES)),
-            backlog,
+            unsent,
             peer: self.peer,
         };
-        let Registration { replaced, _guard } = entry;
         tokio::select! {
             end = reading.run(self.receiver) => end,
-            end = write_replies(self.sender, queue, self.identity, hello_to) => end,
-            end = close_when_idle(&inner.clock, &has_received) => Err(end),
-            _ = replaced => Err(PeerError::Replaced.into()),
+            end = write_replies(self.sender, queue, self.identity, class) => end,
         }
     }
 }
@@ -267,7 +293,7 @@ struct InboundReader<'a> {
     handler: Arc<dyn RequestHandler>,
     replies: mpsc::Sender<QueuedReply>,
     byte_budget: Arc<Semaphore>,
-    backlog: Arc<SendBacklog>,
+    unsent: Arc<UnsentBytes>,
     peer: PeerHello,
 }
 
@@ -281,7 +307,7 @@ impl InboundReader<'_> {
             match kind {
                 MessageKind::Notification => {
                     self.handler.notify(&self.peer, body);
-                    if matches!(self.peer.class, LinkClass::Publish | LinkClass::Replication) {
+                    if self.peer.class == LinkClass::Publish {
                         // Such messages must not starve the other tasks of this thread.
                         yield_now().await;
                     }
@@ -303,7 +329,7 @@ impl InboundReader<'_> {
         };
         let serving = self.handler.call(&self.peer, body);
         let replies = self.replies.clone();
-        let backlog = self.backlog.clone();
+        let unsent = self.unsent.clone();
         let body_max_bytes = self.peer.class.body_max_bytes();
         tokio::spawn(async move {
             let mut body = serving.await;
@@ -313,7 +339,7 @@ impl InboundReader<'_> {
                 kind = MessageKind::Busy;
                 body = Vec::new();
             }
-            let _queued = backlog.queue(body.len());
+            let _queued = unsent.queue(body.len());
             // After the end of the connection no peer waits for the reply.
             let _ = replies
                 .send(QueuedReply {
@@ -335,7 +361,7 @@ impl InboundReader<'_> {
             id,
             body: Vec::new(),
             _serving_permit: None,
-            _queued: self.backlog.queue(0),
+            _queued: self.unsent.queue(0),
         };
         self.replies
             .send(reply)

@@ -6,6 +6,7 @@
 //! - `pool`: the connections of a node, by address
 //! - `outbound`, `inbound`: the two sides of a connection
 //! - `gateway`: the gateway's links, which go to the workers after their handshake
+//! - `stream_link`: the links of the streams of changes
 //! - `shared`: state and types that `pool`, `outbound` and `inbound` share
 //! - `threads`: the threads on which connections and the other tasks of a node run
 //! - `connections`: registry of established connections, for `CLUSTER LINKS`
@@ -21,4 +22,5 @@ pub(super) mod outbound;
 pub mod peer_error;
 pub mod pool;
 pub(super) mod shared;
+pub mod stream_link;
 pub mod threads;

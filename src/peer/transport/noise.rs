@@ -13,10 +13,13 @@
 //! expensive, but the secret should still be random.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::io;
 use std::num::NonZeroU32;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 
 use blake2::{Blake2s256, Digest};
 use bytes::{Buf, BytesMut};
@@ -29,7 +32,7 @@ use super::frame::{
 };
 use super::frame::{fragments, greeting};
 use super::net::{self, ByteStream};
-use crate::transport::connections::SendBacklog;
+use crate::transport::connections::UnsentBytes;
 use crate::transport::peer_error::PeerError;
 use larder_base::cpu_yield::yield_cpu;
 use larder_base::limits::{PEER_LONG_READ_BYTES, PEER_READ_BYTES, PEER_WRITE_BYTES};
@@ -44,8 +47,6 @@ pub const OPENING_BYTES: usize = GREETING_BYTES + HANDSHAKE_BYTES;
 const LENGTH_BYTES: usize = 2;
 /// The thread yields its CPU after a fragment of this length, whose encryption takes some 50 µs.
 const LONG_FRAGMENT_BYTES: usize = 32 * 1024;
-/// A replication message of up to this length has no changes, so its link is idle.
-const KEEPALIVE_BYTES_MAX: usize = 40;
 
 /// Reason that a connection ended.
 #[derive(Debug)]
@@ -331,9 +332,8 @@ fn into_halves(
         write,
         encryptor: Encryptor::new(noise.clone()),
         traffic: traffic.clone(),
-        backlog: Arc::default(),
-        class,
-        keeps_buffers: false,
+        unsent: Arc::default(),
+        written: 0,
         handshake,
     };
     let receiver = EncryptedReceiver {
@@ -362,11 +362,9 @@ pub struct EncryptedSender<W> {
     write: W,
     encryptor: Encryptor,
     traffic: Arc<Traffic>,
-    backlog: Arc<SendBacklog>,
-    class: LinkClass,
-    /// Changes for a replica arrive every few milliseconds, and new buffers would cause page faults
-    /// each time.
-    keeps_buffers: bool,
+    unsent: Arc<UnsentBytes>,
+    /// Encrypted bytes that the socket has taken during a flush.
+    written: usize,
     handshake: Handshake,
 }
 
@@ -415,8 +413,6 @@ impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
         id: u32,
         body: &[u8],
     ) -> Result<(), DisconnectReason> {
-        self.keeps_buffers =
-            self.class == LinkClass::Replication && body.len() > KEEPALIVE_BYTES_MAX;
         for (header, part) in fragments(kind, id, body) {
             self.encryptor.encrypt(header, part)?;
             if part.len() >= LONG_FRAGMENT_BYTES {
@@ -426,7 +422,15 @@ impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
                 self.flush().await?;
             }
         }
-        self.note_backlog();
+        self.note_unsent();
+        Ok(())
+    }
+
+    /// Encrypts a message without an id for the next flush.
+    pub(super) fn enqueue(&mut self, kind: MessageKind, body: &[u8]) -> Result<(), PeerError> {
+        for (header, part) in fragments(kind, 0, body) {
+            self.encryptor.encrypt(header, part)?;
+        }
         Ok(())
     }
 
@@ -436,17 +440,17 @@ impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
     }
 
     /// Counters of the bytes that wait to be sent.
-    pub(crate) fn backlog(&self) -> Arc<SendBacklog> {
-        self.backlog.clone()
+    pub(crate) fn unsent(&self) -> Arc<UnsentBytes> {
+        self.unsent.clone()
     }
 
-    fn note_backlog(&self) {
+    fn note_unsent(&self) {
         let Encryptor {
             plaintext,
             encrypted: sealed,
             ..
         } = &self.encryptor;
-        self.backlog
+        self.unsent
             .set_encrypted(sealed.len(), sealed.capacity() + plaintext.capacity());
     }
 
@@ -462,18 +466,32 @@ impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
 
     /// Writes all encrypted bytes to the socket.
     pub async fn flush(&mut self) -> Result<(), DisconnectReason> {
-        self.note_backlog();
-        self.write.write_all(&self.encryptor.encrypted).await?;
-        self.write.flush().await?;
-        self.traffic
-            .sent
-            .fetch_add(self.encryptor.encrypted.len() as u64, Ordering::Relaxed);
-        self.encryptor.encrypted.clear();
-        if !self.keeps_buffers {
-            self.encryptor.shrink();
+        poll_fn(|cx| self.poll_flush(cx)).await
+    }
+
+    /// Is ready when the socket has taken all encrypted bytes.
+    pub(super) fn poll_flush(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), DisconnectReason>> {
+        if self.encryptor.encrypted.is_empty() {
+            return Poll::Ready(Ok(()));
         }
-        self.note_backlog();
-        Ok(())
+
+        self.note_unsent();
+        while let rest @ [_, ..] = &self.encryptor.encrypted[self.written..] {
+            match ready!(Pin::new(&mut self.write).poll_write(cx, rest))? {
+                0 => return Poll::Ready(Err(DisconnectReason::Closed)),
+                count => self.written += count,
+            }
+        }
+
+        let written = std::mem::take(&mut self.written) as u64;
+        self.traffic.sent.fetch_add(written, Ordering::Relaxed);
+        self.encryptor.encrypted.clear();
+        self.encryptor.shrink();
+        self.note_unsent();
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -604,6 +622,11 @@ impl<R: AsyncRead + Unpin> EncryptedReceiver<R> {
                 .fetch_add(count as u64, Ordering::Relaxed);
             self.has_received.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Returns the next message if all of it has been read already.
+    pub(super) fn take_buffered(&mut self) -> Result<Option<WireMessage>, PeerError> {
+        self.decryptor.next()
     }
 
     /// Counts bytes received from now on in `traffic`.

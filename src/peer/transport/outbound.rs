@@ -33,9 +33,6 @@ use larder_base::limits::{
 use larder_base::lock::Mutex;
 use larder_cluster::id::{NodeId, NodeProcess};
 
-/// Time between two checks of a connection for changes, which has no requests, unless a ping is
-/// unanswered.
-const SLOW_TICK: Duration = PEER_PROBE_AFTER.checked_div(2).unwrap();
 /// Time in which [`identify`] connects. The kernel answers, however busy the process is. A node
 /// that restarts at a new address waits this long if its old machine is gone.
 const IDENTIFY_CONNECT: Duration = Duration::from_millis(250);
@@ -92,13 +89,6 @@ async fn connect_while_needed(
                 let registration = inner.connections.register(connection.describe(budget));
                 let (end, has_lasted) = connection.exchange(first, queue).await;
                 drop(registration);
-                if !matches!(
-                    end,
-                    DisconnectReason::Idle | DisconnectReason::SecretChanged
-                ) {
-                    // Nobody may be listening.
-                    let _ = inner.disconnects.send(peer);
-                }
                 if has_lasted {
                     backoff = *PEER_BACKOFF.start();
                 }
@@ -266,8 +256,9 @@ impl OutboundConnection<'_> {
         PeerConnection {
             node: self.peer.node_id,
             class: self.class,
+            is_outgoing: true,
             since: self.inner.clock.unix_time(),
-            backlog: self.sender.backlog(),
+            unsent: self.sender.unsent(),
             byte_budget: Some(Arc::clone(budget)),
         }
     }
@@ -299,7 +290,7 @@ impl OutboundConnection<'_> {
         let end = tokio::select! {
             Err(end) = sending.run(first, queue, self.identity.clone()) => end,
             Err(end) = receive(self.receiver, &shared, self.inner, self.peer) => end,
-            end = monitor_liveness(&shared, self.class, &self.inner.clock, &has_received, &has_lasted) => end,
+            end = monitor_liveness(&shared, &self.inner.clock, &has_received, &has_lasted) => end,
             end = self.inner.wait_for_revocation(|secret| secret.sends(&key)) => end,
         };
         for (_, reply) in shared.pending.lock().drain() {
@@ -442,16 +433,10 @@ async fn receive(
 /// [`PEER_PROBE_AFTER`]. Pings at every tick would cost each of thirty nodes 4 KB/s.
 async fn monitor_liveness(
     shared: &Shared,
-    class: LinkClass,
     clock: &Clock,
     has_received: &AtomicBool,
     has_lasted: &AtomicBool,
 ) -> DisconnectReason {
-    let period = if class == LinkClass::Replication {
-        SLOW_TICK
-    } else {
-        PEER_TICK
-    };
     let mut silent = Duration::ZERO;
     let mut quiet = Duration::ZERO;
     let mut idle = Duration::ZERO;
@@ -471,7 +456,7 @@ async fn monitor_liveness(
             idle + passed
         };
         quiet += passed;
-        let is_probe_due = quiet + period > PEER_PROBE_AFTER + PEER_TICK;
+        let is_probe_due = quiet > PEER_PROBE_AFTER;
         if has_received.swap(false, Ordering::Relaxed) {
             has_lasted.store(true, Ordering::Relaxed);
             silent = Duration::ZERO;
@@ -487,7 +472,7 @@ async fn monitor_liveness(
         if idle >= PEER_IDLE {
             return DisconnectReason::Idle;
         }
-        passed = next_tick(clock, if silent.is_zero() { period } else { PEER_TICK }).await;
+        passed = next_tick(clock, PEER_TICK).await;
     }
 }
 
@@ -500,9 +485,7 @@ mod tests {
     use tokio::sync::{Notify, oneshot};
     use tokio::time::{sleep, timeout};
 
-    use super::{
-        Clock, LinkClass, PEER_PROBE_AFTER, PEER_PROBE_TIMEOUT, PEER_TICK, Shared, monitor_liveness,
-    };
+    use super::{Clock, PEER_PROBE_AFTER, PEER_PROBE_TIMEOUT, PEER_TICK, Shared, monitor_liveness};
     use larder_base::clock::millis;
     use larder_base::lock::Mutex;
 
@@ -510,7 +493,7 @@ mod tests {
     const WATCHED: Duration = PEER_PROBE_AFTER.saturating_mul(4);
 
     /// Number of pings on a connection in constant use, or `None` if the connection ends.
-    async fn pings(shared: &Shared, class: LinkClass, is_answered: bool) -> Option<u64> {
+    async fn pings(shared: &Shared, is_answered: bool) -> Option<u64> {
         let has_received = AtomicBool::new(true);
         let has_lasted = AtomicBool::new(false);
         let pings = Cell::new(0);
@@ -530,7 +513,7 @@ mod tests {
         };
         let watching = async {
             tokio::select! {
-                _ = monitor_liveness(shared, class, &clock, &has_received, &has_lasted) => {}
+                _ = monitor_liveness(shared, &clock, &has_received, &has_lasted) => {}
                 () = using => {}
                 () = answering => {}
             }
@@ -548,25 +531,19 @@ mod tests {
             ping: Notify::new(),
         };
         assert!(PEER_PROBE_AFTER + PEER_PROBE_TIMEOUT < WATCHED);
-        for class in [LinkClass::Control, LinkClass::Replication] {
-            let seldom = pings(&shared, class, true)
-                .await
-                .expect("the pings are answered");
-            assert!(
-                (1..=millis(WATCHED) / millis(PEER_PROBE_AFTER)).contains(&seldom),
-                "{seldom}"
-            );
-            assert_eq!(
-                pings(&shared, class, false).await,
-                None,
-                "it ends without a response"
-            );
-        }
+        let seldom = pings(&shared, true).await.expect("the pings are answered");
+        assert!(
+            (1..=millis(WATCHED) / millis(PEER_PROBE_AFTER)).contains(&seldom),
+            "{seldom}"
+        );
+        assert_eq!(
+            pings(&shared, false).await,
+            None,
+            "it ends without a response"
+        );
         let (reply, _replied) = oneshot::channel();
         shared.pending.lock().insert(1, reply);
-        let often = pings(&shared, LinkClass::Bulk, true)
-            .await
-            .expect("the pings are answered");
+        let often = pings(&shared, true).await.expect("the pings are answered");
         assert!(often >= millis(WATCHED) / millis(PEER_TICK) / 3, "{often}");
     }
 }

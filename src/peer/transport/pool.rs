@@ -28,6 +28,7 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use super::frame::{LinkClass, MessageKind};
 use super::net::{Net, PeerListener};
 use super::shared::{OutboundQueue, PoolState, QueuedMessage};
+use super::stream_link::{self, StreamLink};
 use super::threads::NodeThreads;
 use crate::transport::connections::PeerConnectionState;
 use crate::transport::noise::{self, ClusterSecret, Secrets, Traffic};
@@ -35,7 +36,7 @@ use crate::transport::peer_error::PeerErrorCounters;
 use crate::transport::{gateway, inbound, outbound};
 use larder_base::clock::Clock;
 use larder_base::limits::{PEER_HANDSHAKE, PEER_OUTBOUND_MAX, PEER_QUEUE_BYTES, PEER_QUEUE_MAX};
-use larder_cluster::id::NodeId;
+use larder_cluster::id::{NodeId, NodeProcess};
 use larder_hub::cluster::links::DialRequest;
 
 pub use super::shared::{Identity, LinkError, Occupant, RequestHandler};
@@ -200,11 +201,19 @@ impl ConnectionPool {
         outbound::identify(&self.inner, address).await
     }
 
-    /// Waits until a connection to this node breaks. It also returns if more connections break than
-    /// it can follow.
-    pub(crate) async fn wait_for_disconnect(&self, node: NodeId) {
-        let mut disconnects = self.inner.disconnects.subscribe();
-        while disconnects.recv().await.is_ok_and(|peer| peer != node) {}
+    /// Opens the link for the stream of one of this node's senders to a process.
+    pub(crate) async fn dial_stream(
+        &self,
+        address: SocketAddr,
+        to: NodeProcess,
+        sender: u8,
+    ) -> Result<StreamLink, LinkError> {
+        stream_link::dial(&self.inner, address, to, sender).await
+    }
+
+    /// Follows the changes of the secrets.
+    pub(crate) fn subscribe_to_secrets(&self) -> watch::Receiver<ClusterSecret> {
+        self.inner.secret.subscribe()
     }
 
     /// Returns the addresses at which a connection attempt has failed since the last call, and no

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, broadcast, mpsc, oneshot, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::sleep;
 
 use super::connections::ConnectionRegistry;
@@ -15,12 +15,12 @@ use super::frame::{LinkClass, MessageKind, PeerHello};
 use super::net::{BoxFuture, Net};
 use super::noise::{ClusterSecret, DisconnectReason, Traffic};
 use super::peer_error::{PeerError, PeerErrorCounters};
+use super::stream_link::StreamLink;
 use super::threads::NodeThreads;
 use crate::tick;
 use crate::transport::noise::Secrets;
 use larder_base::clock::{Clock, millis};
 use larder_base::format::FormatLevels;
-use larder_base::limits::CLUSTER_NODES_MAX;
 use larder_base::lock::Mutex;
 use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder_hub::cluster::links::Link;
@@ -126,6 +126,16 @@ pub trait RequestHandler: Send + Sync + 'static {
     /// Handles a message without a reply. Messages of one connection arrive in order.
     fn notify(&self, from: &PeerHello, body: Vec<u8>);
 
+    /// Serves the stream of one sender of a process until its link ends.
+    fn serve_stream(
+        &self,
+        _from: NodeProcess,
+        _sender: u8,
+        _link: StreamLink,
+    ) -> BoxFuture<'static, DisconnectReason> {
+        Box::pin(ready(PeerError::Malformed.into()))
+    }
+
     /// Whether a process may use its new connection. No message is read before the result.
     fn admits(&self, _from: &PeerHello) -> BoxFuture<'static, bool> {
         Box::pin(ready(true))
@@ -146,14 +156,11 @@ pub(crate) struct PoolState {
     control: Arc<Traffic>,
     bulk: Arc<Traffic>,
     publish: Arc<Traffic>,
-    replication: Arc<Traffic>,
     pub outgoing: Mutex<HashMap<(SocketAddr, LinkClass), OutboundQueue>>,
     pub accepted: Mutex<AcceptedConnections>,
     /// Addresses whose last connection attempt has failed or is pending. The node takes them
     /// periodically.
     pub failed_addresses: Mutex<HashSet<SocketAddr>>,
-    /// The peers whose connections break, as they do at once when a process is killed.
-    pub disconnects: broadcast::Sender<NodeId>,
     pub connections: Arc<ConnectionRegistry>,
     pub clock: Clock,
     pub closed: watch::Sender<bool>,
@@ -197,11 +204,9 @@ impl PoolState {
             control: Arc::default(),
             bulk: Arc::default(),
             publish: Arc::default(),
-            replication: Arc::default(),
             outgoing: Mutex::default(),
             accepted: Mutex::default(),
             failed_addresses: Mutex::default(),
-            disconnects: broadcast::Sender::new(CLUSTER_NODES_MAX),
             connections: Arc::default(),
             clock,
             closed: watch::Sender::new(false),
@@ -223,14 +228,13 @@ impl PoolState {
         DisconnectReason::SecretChanged
     }
 
-    /// Counters of the bytes on connections of `class`. The handshakes of gateways count as control
-    /// traffic.
+    /// Counters of the bytes on connections of `class`. The handshakes of gateways and streams count
+    /// as control traffic.
     pub(crate) fn traffic(&self, class: LinkClass) -> &Arc<Traffic> {
         match class {
-            LinkClass::Control | LinkClass::Gateway => &self.control,
+            LinkClass::Control | LinkClass::Gateway | LinkClass::Replication(_) => &self.control,
             LinkClass::Bulk => &self.bulk,
             LinkClass::Publish => &self.publish,
-            LinkClass::Replication => &self.replication,
         }
     }
 }

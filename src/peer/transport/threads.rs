@@ -59,15 +59,15 @@ impl NodeThreads {
         &self.replication[number % self.count()]
     }
 
-    /// The replication thread that seals the logs and builds the messages from them.
-    pub(crate) fn sealing(&self) -> &Handle {
-        self.replication(0)
-    }
-
     /// The replication thread that receives from a node. Ids are random, so the nodes spread over
     /// the threads.
     pub(crate) fn receiving(&self, from: NodeId) -> &Handle {
-        self.replication(usize::from(from.0[0]))
+        self.applying(from, 0)
+    }
+
+    /// The replication thread that applies the stream of one sender of a node.
+    pub(crate) fn applying(&self, from: NodeId, sender: u8) -> &Handle {
+        self.replication(usize::from(from.0[0]) + usize::from(sender))
     }
 
     /// The replication thread that sends to a node: the next one after that which receives from it.

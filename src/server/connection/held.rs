@@ -3,7 +3,7 @@
 //! A command marks its reply as held in `Session::replicated_writes`. All replies of its batch then
 //! wait, and so does all later output of the connection, but the next requests run unless a replica
 //! lags. The batch leaves when the replicas have its writes and all earlier ones of the connection.
-//! So no reply overtakes another.
+//! So no reply overtakes another. [`larder_hub::replication`] says when the replicas have a write.
 //!
 //! Held replies leave only with a lease, and a batch whose lease has expired is held, too. They
 //! wait for the next lease, which comes with the slot table. If this node has lost its slots, the
@@ -27,7 +27,7 @@ use larder_command::core::session::Session;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
 use larder_hub::cluster::stalls::LeaseState;
-use larder_hub::mailboxes::replication::Replication;
+use larder_hub::replication::Replication;
 use larder_resp::output::OutputMark;
 use larder_resp::reply::Reply;
 
@@ -178,7 +178,7 @@ mod tests {
     use larder_cluster::id::NodeId;
     use larder_command::core::replicated_writes::ReplicatedWrites;
     use larder_hub::clients::{Client, signal};
-    use larder_hub::mailboxes::replication::{Replication, WritePosition};
+    use larder_hub::replication::{Replication, WritePosition};
     use larder_resp::output::OutputMark;
     use larder_resp::reply::{Proto, Reply};
     use larder_store::key::ShardMap;
@@ -196,7 +196,7 @@ mod tests {
 
     impl Connection {
         fn new() -> Self {
-            let replication = Replication::new(&ShardMap::new(1));
+            let replication = Replication::new(&ShardMap::new(1), Arc::default());
             replication.set_active(true);
             for (number, node) in NODES.into_iter().enumerate() {
                 let slot = Slot::new(number as u16).expect("a slot");

@@ -226,6 +226,14 @@ impl Db {
         if let Some(mut writer) = self.log_writer() {
             writer.add_access(slot, handle);
         }
+    }
+
+    /// See [`LogWriter::add_expiry`].
+    pub(crate) fn log_expiry(&mut self, handle: Handle) {
+        let slot = self.table.slot(handle);
+        if let Some(mut writer) = self.log_writer() {
+            writer.add_expiry(slot, handle);
+        }
         if let Some(journals) = self.observers.journals_mut() {
             journals.note_other_record(slot);
         }

@@ -123,12 +123,8 @@ impl ShardGuard<'_> {
         if self.events_enabled && self.trim_events() {
             self.keyspace.shards_with_events.insert(self.number);
         }
-        // If the shard is in the set, the task that takes it has yet to lock the shard.
-        if self.has_log
-            && self.keyspace.logged_shards.insert(self.number)
-            && let Some(waker) = self.keyspace.log_waker.lock().take()
-        {
-            waker.wake();
+        if self.has_log && self.has_news_for_replicas() {
+            self.keyspace.log_signals.announce(self.number);
         }
         if self.modified_keys_enabled {
             let mut modified = ModifiedKeys::default();

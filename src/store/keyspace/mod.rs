@@ -11,18 +11,20 @@
 //! entirely available to entries.
 //!
 //! - [`guard`]: the exclusive and the shared lock of a shard
+//! - [`log_signals`]: tells the readers of the replication logs which shards have changes
 
 pub mod guard;
+pub mod log_signals;
 
 use std::sync::atomic::{
     AtomicBool, AtomicI64, AtomicU16, AtomicU32, AtomicU64, AtomicUsize, Ordering,
 };
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use self::guard::{ShardGuard, SharedGuard};
+use self::log_signals::LogSignals;
 use super::db::Db;
 use super::key::{Key, ShardMap};
 use super::shard::{REUSABLE_MIN_BYTES, Shard};
@@ -121,10 +123,7 @@ pub struct Keyspace {
     reserved_count: AtomicUsize,
     /// Shards with events of background work.
     pub(super) shards_with_events: AtomicShardSet,
-    /// Shards whose replication log may have new changes.
-    pub(super) logged_shards: AtomicShardSet,
-    /// The task that waits for the next of these shards.
-    pub(super) log_waker: Mutex<Option<Waker>>,
+    pub log_signals: Arc<LogSignals>,
     copy_losses: Arc<AtomicU64>,
     /// For each slot, [how often it has left this node](Keyspace::slot_losses). It is allocated at
     /// the first loss.
@@ -189,8 +188,7 @@ impl Keyspace {
             reserved_shards: AtomicShardSet::default(),
             reserved_count: AtomicUsize::new(0),
             shards_with_events: AtomicShardSet::default(),
-            logged_shards: AtomicShardSet::default(),
-            log_waker: Mutex::new(None),
+            log_signals: Arc::default(),
             copy_losses,
             slot_losses: OnceLock::new(),
             open_slot: AtomicU16::new(u16::MAX),
@@ -302,21 +300,6 @@ impl Keyspace {
     #[inline]
     pub fn has_reservations(&self) -> bool {
         self.reserved_count.load(Ordering::Relaxed) != 0
-    }
-
-    /// Takes the shards whose replication log may have new changes.
-    pub fn take_logged_shards(&self) -> ShardSet {
-        self.logged_shards.take(ShardSet::ALL)
-    }
-
-    /// Is ready when [`Self::take_logged_shards`] has a shard. For one task.
-    pub fn poll_logged_shards(&self, cx: &mut Context<'_>) -> Poll<()> {
-        *self.log_waker.lock() = Some(cx.waker().clone());
-        if self.logged_shards.load().is_empty() {
-            Poll::Pending
-        } else {
-            Poll::Ready(())
-        }
     }
 
     /// Takes one bit for each database in which a large flush or a panic has removed copies of

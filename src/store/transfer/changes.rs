@@ -73,7 +73,7 @@ impl LogWriter<'_> {
                 self.raise_seal_cost(handle, SealCost::Unknown);
             }
         }
-        // The release of the lock reports a changeset's first change to the sender, and publishes
+        // The release of the lock announces a changeset's first change to the reader, and publishes
         // any growth of the log.
         *self.encoder.has_changed |= was_empty || self.log.bytes() != bytes_before;
     }
@@ -95,14 +95,17 @@ impl LogWriter<'_> {
     ///
     /// The record is not a write, so no reply waits for its acknowledgement.
     pub(crate) fn add_access(&mut self, slot: LocalSlot, handle: Handle) {
-        // A read is not worth the loss of the log.
-        if self.log.is_full() {
-            return;
+        let table = &*self.encoder.table;
+        let key = table.key(handle);
+        if key.len() <= INLINE_KEY_MAX && self.log.has_slot(slot) {
+            *self.encoder.has_changed |= self.log.put_access(slot, key, table.accessed_ms(handle));
         }
-        let key = self.encoder.table.key(handle);
-        // A key that is encoded at the end of the changeset needs no record: it includes its access
-        // statistics.
-        if key.len() <= INLINE_KEY_MAX && self.log.has_slot(slot) && !self.log.lists(key) {
+    }
+
+    /// Sends the expiration of an entry with a short key again.
+    pub(crate) fn add_expiry(&mut self, slot: LocalSlot, handle: Handle) {
+        // A key that is encoded at the end of the changeset includes its expiration.
+        if self.log.has_slot(slot) && !self.log.lists(self.encoder.table.key(handle)) {
             *self.encoder.has_changed = true;
             self.put_expiry(slot, handle);
         }
@@ -282,6 +285,7 @@ impl LogWriter<'_> {
     /// Seals the open changeset, and keeps about `sealed_bytes_max` of sealed changesets. `None` if
     /// nothing has changed.
     pub(super) fn seal(&mut self, sealed_bytes_max: usize) -> Option<Arc<Changeset>> {
+        self.log.has_gap = false;
         if self.log.is_open_changeset_empty() {
             return None;
         }

@@ -242,8 +242,7 @@ impl<'a> CopyRepair<'a> {
                 && !has_field_ttls
                 && self.db.table.key(handle).len() <= INLINE_KEY_MAX
             {
-                // The record of an access has the expiration.
-                self.db.log_access(handle);
+                self.db.log_expiry(handle);
                 *cost += 1;
             } else {
                 let name = self.db.table.key(handle).to_vec();

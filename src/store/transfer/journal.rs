@@ -74,8 +74,8 @@ pub struct Journal {
     pub(super) sections: Vec<Section>,
     /// The slot has got a replica since its last checkpoint.
     has_new_replica: bool,
-    /// The log has had an access or an expiry since, which only the replicas may record as a
-    /// change.
+    /// The log has had an expiration or the removal of an expired key since, which only the
+    /// replicas may record as a change.
     has_other_records: bool,
 }
 
@@ -228,7 +228,7 @@ impl Journals {
         self.lost.retain(|(other, _)| *other != slot);
     }
 
-    /// Records that the log has an access or an expiry of a key.
+    /// Records that the log has the expiration of a key, or its removal after that time.
     pub(crate) fn note_other_record(&mut self, slot: LocalSlot) {
         self.slots[slot.index()].has_other_records = true;
     }

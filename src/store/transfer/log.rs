@@ -4,6 +4,9 @@
 //! by name. They are encoded when the changeset is sealed, in the state that they have then, so a
 //! value that changes often is sent once.
 //!
+//! Reads are no changes. Their records gather apart, and join a changeset only when the reader of
+//! the log asks for that, or when they are many. So they cause no message of their own.
+//!
 //! Each of the databases 1 to 15 of a cluster has one shard, and so one log for transactions over
 //! any of its keys.
 //!
@@ -33,6 +36,8 @@ const RETAINED_BYTES_MAX: usize = 64 * 1024;
 /// node. Otherwise each short delay of a replica would make a full node evict keys, although its
 /// data does not grow.
 const UNCOUNTED_BYTES_PER_SLOT: usize = 128;
+/// Bytes of the records of reads from which they join the open changeset: some 400 keys.
+const ACCESS_BYTES_MAX: usize = 16 * 1024;
 /// Marks a slot that no other node replicates.
 const NOT_LOGGED: u64 = u64::MAX;
 /// Added to the changeset before a slot's first logged change, until that change.
@@ -63,6 +68,10 @@ pub(crate) struct ReplicationLog {
     pub(crate) open_changeset: u64,
     /// Encoded changes of the open changeset.
     pub(super) records: Vec<u8>,
+    /// Records of reads that belong to no changeset yet.
+    accesses: Vec<u8>,
+    /// The log has dropped its changes since its reader last sealed it.
+    pub(super) has_gap: bool,
     /// The changes before `records`. There are none except while the changeset is being sealed.
     segments: Vec<Segment>,
     segment_bytes: usize,
@@ -91,6 +100,8 @@ impl ReplicationLog {
             invalidations: vec![0; slots],
             open_changeset: first_changeset,
             records: Vec::new(),
+            accesses: Vec::new(),
+            has_gap: false,
             segments: Vec::new(),
             segment_bytes: 0,
             listed: HashSet::default(),
@@ -204,7 +215,7 @@ impl ReplicationLog {
     /// may have been overwritten since.
     pub(super) fn buffer_bytes(&self) -> usize {
         let sealed_bytes = self.sealed_bytes - self.shared_bytes.min(self.longest_bytes);
-        self.records.capacity() + self.listed_bytes + sealed_bytes
+        self.records.capacity() + self.accesses.capacity() + self.listed_bytes + sealed_bytes
     }
 
     /// Bytes of the sealed changesets, without the longest one.
@@ -233,6 +244,30 @@ impl ReplicationLog {
             .iter()
             .map(|changeset| changeset.shared_bytes())
             .sum();
+    }
+
+    /// Records a read of a key. Returns whether the memory or the open changeset has changed.
+    pub(super) fn put_access(&mut self, slot: LocalSlot, key: &[u8], accessed_ms: u64) -> bool {
+        let capacity = self.accesses.capacity();
+        put_frame(slot, &mut self.accesses, |out| {
+            Record::Access { key, accessed_ms }.encode_into(out)
+        });
+
+        if self.accesses.len() >= ACCESS_BYTES_MAX {
+            self.append_accesses();
+        }
+        self.accesses.capacity() != capacity
+    }
+
+    /// Moves the records of reads into the open changeset. Returns whether there were any.
+    pub(super) fn append_accesses(&mut self) -> bool {
+        let accesses = std::mem::take(&mut self.accesses);
+        // Reads are not worth the loss of the log.
+        if !self.is_full() {
+            let logged = filtered(&accesses, |slot| self.has_slot(slot));
+            self.records.extend(logged.as_ref().unwrap_or(&accesses));
+        }
+        !accesses.is_empty()
     }
 
     /// Whether a key is encoded when the changeset is sealed.
@@ -386,6 +421,7 @@ impl ReplicationLog {
         self.batch_changesets = 0;
         // The number is skipped, so even a replica that had all sealed changesets notices the loss.
         self.open_changeset += 1;
+        self.has_gap = true;
     }
 
     fn clear_listed(&mut self) {

@@ -80,6 +80,22 @@ impl Shard {
         self.existing_db(MIGRATION_DB)?.observers.log()
     }
 
+    /// Whether the reader of the log should seal it.
+    #[inline]
+    pub(crate) fn has_news_for_replicas(&self) -> bool {
+        self.log()
+            .is_some_and(|log| !log.is_open_changeset_empty() || log.has_gap)
+    }
+
+    /// Adds the reads since the last call to the open changeset.
+    pub fn log_accesses(&mut self) {
+        if let Some(db) = self.existing_db_mut(MIGRATION_DB)
+            && let Some(log) = db.observers.log_mut()
+        {
+            db.has_changed |= log.append_accesses();
+        }
+    }
+
     /// Ends the log of slots without replicas.
     pub fn unlog_slots(&mut self, slots: &[LocalSlot]) {
         let Some(db) = self.existing_db_mut(MIGRATION_DB) else {
@@ -170,10 +186,6 @@ impl Shard {
         let Some(log) = db.observers.log_mut() else {
             return;
         };
-        // A change wakes the sealer, which calls this again. So it would never rest if each call
-        // were one.
-        if log.release_changesets(before) {
-            db.has_changed = true;
-        }
+        db.has_changed |= log.release_changesets(before);
     }
 }

@@ -5,13 +5,10 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Waker};
 use std::time::Duration;
 
-use bytes::Bytes;
 use larder::app;
 use larder::base::clock::{BootTime, Clock};
-use larder::base::format::FormatLevels;
 use larder::base::rng::Rng;
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::id::{ClusterId, NodeProcess};
@@ -21,15 +18,16 @@ use larder::config::Config;
 use larder::config::store::ConfigStore;
 use larder::peer::node::Node;
 use larder::peer::replication::anti_entropy;
-use larder::peer::replication::changesets::{ChangesetPart, put_change};
+use larder::peer::replication::changesets::{
+    Acknowledgement, ChangesetPart, MessageHeader, put_change,
+};
 use larder::peer::replication::receiver::ReplicaReceiver;
 use larder::peer::replication::stream::MESSAGE_BYTES;
-use larder::peer::replication::streams::{ReplicaStreams, UnsealedShards};
-use larder::peer::rpc::message::{RpcRequest, RpcResponse, SendTime};
+use larder::peer::rpc::message::{self, RpcRequest, RpcResponse, SendTime};
 use larder::peer::slots::claim::Claim;
+use larder::peer::slots::copies::CopiesOf;
 use larder::peer::slots::ownership::SlotOwnership;
 use larder::peer::start::{NodeConfig, start};
-use larder::peer::transport::frame::{LinkClass, PeerHello};
 use larder::peer::transport::net::TcpNet;
 use larder::peer::transport::peer_error::PeerError;
 use larder::peer::transport::threads::NodeThreads;
@@ -44,7 +42,7 @@ use crate::in_process::migration_target::copy_slot;
 use crate::in_process::nodes;
 use support::compression;
 use support::documents::noise;
-use support::server::{reserve_port, wait_until};
+use support::server::reserve_port;
 
 pub const LIMIT: Duration = Duration::from_secs(30);
 
@@ -60,7 +58,7 @@ pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// Two nodes that replicate each other's slots, over loopback. They have no ports for clients, and
-/// different numbers of shards. The replication threads of both are the thread of the test.
+/// different numbers of shards and workers. All their threads are the thread of the test.
 pub struct Pair {
     pub nodes: [Arc<Node>; 2],
     /// Expected values of the keys of the first node.
@@ -92,7 +90,7 @@ impl Pair {
     async fn start(number: usize, port: u16, seeds: Vec<String>) -> Arc<Node> {
         let config = Config {
             cluster_enabled: true,
-            threads: 1,
+            threads: 2 - number as u64 % 2,
             shards: 2 << number,
             cluster_replicas: 1,
             ..Config::default()
@@ -127,6 +125,10 @@ impl Pair {
             write_mode: WriteMode::Blocking(Arc::default()),
         };
         let threads = NodeThreads::new(vec![Handle::current(); 2]);
+        for worker in 0..hub.stats.workers.len() {
+            let hub = Arc::clone(&hub);
+            tokio::spawn(async move { hub.replication.run_sender(worker).await });
+        }
         start(hub, settings, Arc::new(TcpNet), threads, rng)
             .await
             .expect("the port is free")
@@ -183,14 +185,15 @@ impl Pair {
         self.nodes[1].rpc().pool().peer_errors().get(error)
     }
 
-    /// Opens a stream to the second node in the place of the first one, and returns its number.
+    /// Attaches the second node in the place of the first one, and returns the number of that.
     async fn attach(&self) -> u64 {
         let [primary, replica] = &self.nodes;
-        let stream = primary.streams().next_number();
+        let attachment = primary.streams().next_number();
         let slots = vec![(0, 16_383)];
         let table = primary.ownership().table().full_version();
         let request = RpcRequest::Attach {
-            stream,
+            attachment,
+            streams: 2,
             slots,
             kept: Vec::new(),
             copy: 0,
@@ -202,32 +205,21 @@ impl Pair {
             matches!(response, RpcResponse::Attached { .. }),
             "{response:?}"
         );
-        stream
+        attachment
     }
 
-    /// Sends a message to the second node in the name of the first one.
-    fn send(&self, stream: u64, sequence: u64, payload: Vec<u8>) -> Result<(), PeerError> {
+    /// Gives the second node a message in the name of the first one.
+    async fn send(&self, attachment: u64, sequence: u64, payload: &[u8]) -> Acknowledgement {
         let [primary, replica] = &self.nodes;
-        let address = SocketAddr::from(([127, 0, 0, 1], 1));
-        let from = PeerHello {
-            levels: FormatLevels::default(),
-            class: LinkClass::Replication,
-            node_id: primary.id(),
-            incarnation: primary.incarnation(),
-            cluster: ClusterId::default(),
-            peer_addr: address,
-            dialed_addr: address,
-            cluster_name: String::new(),
-        };
-        let request = RpcRequest::Changesets {
-            stream,
+        let header = MessageHeader {
+            attachment,
             sequence,
             sent: SendTime::now(&replica.hub().clock),
             known_missing: 0,
         };
-        replica
-            .receiver()
-            .receive(&from, &request, Bytes::from(payload))
+        let messages = vec![message::encode(&header, payload)];
+        let receiving = replica.receiver().receive(primary.process(), 0, messages);
+        receiving.await.expect("the stream exists")
     }
 }
 
@@ -358,10 +350,10 @@ fn a_replica_drops_no_copies_before_it_has_the_slot_table() {
             version: table.version + 100,
             ..table
         };
-        let stream = primary.streams().next_number();
         let none = Vec::new();
         let request = RpcRequest::Attach {
-            stream,
+            attachment: primary.streams().next_number(),
+            streams: 2,
             slots: none.clone(),
             kept: none,
             copy: 0,
@@ -404,67 +396,57 @@ fn invalid_messages_are_counted_and_change_nothing() {
         ];
         for (number, (error, sequence, payload)) in cases.into_iter().enumerate() {
             let before = pair.errors(error);
-            let stream = pair.attach().await;
-            assert_eq!(
-                pair.send(stream, sequence, payload),
-                Ok(()),
-                "it is checked later"
-            );
-            eventually("the message is refused", || pair.errors(error) > before).await;
+            let attachment = pair.attach().await;
+            assert!(pair.send(attachment, sequence, &payload).await.is_refused);
+            assert!(pair.errors(error) > before);
             pair.write(&format!("after{number}:"), 1_000);
             pair.wait_until_equal().await;
         }
-        let stream = pair.attach().await;
-        assert_eq!(
-            pair.send(stream - 1, 0, Vec::new()),
-            Err(PeerError::OldStream)
-        );
-        let too_much = vec![0; 32 * MESSAGE_BYTES];
-        assert_eq!(
-            pair.send(stream, 0, too_much),
-            Err(PeerError::ReplicationOverload)
-        );
+
+        let attachment = pair.attach().await;
+        let outdated = pair.send(attachment - 1, 0, &[]).await;
+        assert_eq!(outdated.messages, 0, "the message is ignored");
+        let [primary, replica] = &pair.nodes;
+        let unknown = replica.receiver().receive(primary.process(), 2, Vec::new());
+        assert_eq!(unknown.await, Err(PeerError::OldStream));
         pair.write("last", 1_000);
         pair.wait_until_equal().await;
     });
 }
 
-/// One thread seals the changes of all shards.
+/// The first node has two shards and two workers. Its first worker also has the shards of some
+/// databases.
 #[test]
-fn a_long_command_does_not_block_the_replication() {
-    let node = nodes::start_node(0);
-    let streams = ReplicaStreams::new(Arc::clone(&node.hub));
-    let command = node.hub.keyspace.lock(0);
-    let unsealed = streams.seal(ShardSet::of(0));
-    assert_eq!(
-        unsealed,
-        UnsealedShards {
-            reserved: ShardSet::of(0),
-            ..UnsealedShards::default()
-        },
-        "it is sealed later"
-    );
-    drop(command);
-    // Background expiry may hold the shard's lock for a moment, too.
-    wait_until("the shard is sealed", || {
-        streams.seal(unsealed.reserved) == UnsealedShards::default()
+fn a_long_command_delays_only_the_changes_of_its_shard() {
+    run(async {
+        let mut pair = Pair::new().await;
+        pair.write("key", 1_000);
+        let hub = Arc::clone(pair.nodes[0].hub());
+        let shard_of = |name: &String| hub.keyspace.shard_map().key(name.as_bytes()).shard;
+        let all = pair.keys.clone();
+
+        hub.keyspace.reserve_shards(ShardSet::of(0));
+        pair.keys.retain(|name, _| shard_of(name) != 0);
+        pair.wait_until_equal().await;
+        pair.keys = all;
+        assert!(!pair.is_equal(), "a script may be under way");
+
+        hub.keyspace.end_reservation(ShardSet::of(0));
+        pair.wait_until_equal().await;
     });
 }
 
-/// Otherwise the sealer would wake itself for good.
+/// Otherwise the senders would wake themselves, and the control thread, for good.
 #[test]
-fn sealing_an_unchanged_shard_is_no_change() {
-    let node = nodes::start_node(0);
-    let keyspace = &node.hub.keyspace;
-    let streams = ReplicaStreams::new(Arc::clone(&node.hub));
-    streams.adopt(&SlotSet::all(), &[]);
-    wait_until("the sealer rests", || {
-        streams.seal(keyspace.take_logged_shards());
-        keyspace
-            .poll_logged_shards(&mut Context::from_waker(Waker::noop()))
-            .is_pending()
+fn the_streams_rest_when_the_replica_has_all_changes() {
+    run(async {
+        let mut pair = Pair::new().await;
+        let mut activity = pair.nodes[0].streams().subscribe_to_activity();
+        pair.write("key", 1_000);
+        pair.wait_until_equal().await;
+        let resting = timeout(LIMIT, activity.wait_for(|is_active| !is_active));
+        assert!(resting.await.is_ok());
     });
-    assert!(!*streams.subscribe_to_activity().borrow());
 }
 
 /// A primary and its replica without a network. The test writes the slot table and copies a slot.
@@ -555,10 +537,10 @@ impl Copied {
 
     /// Claims the copy, as a replication thread does before it applies changes.
     fn claim(&self) -> Claim {
-        let slots = SlotSet::from_iter([self.slot]);
+        let is_complete = |copies: &CopiesOf, _: &[Slot]| copies.complete.contains(self.slot);
         let claim = self
             .ownership
-            .claim(self.primary.id, &slots, |copies| copies.complete == slots);
+            .claim(self.primary.id, vec![self.slot], is_complete);
         claim.expect("the copy is complete")
     }
 
@@ -602,7 +584,8 @@ fn the_copies_of_a_restarted_primary_outlive_its_earlier_stream() {
             ReplicaReceiver::new(Arc::clone(&copied.replica.hub), Arc::clone(&ownership), rpc);
         let table = copied.table.full_version();
         let attach = RpcRequest::Attach {
-            stream: 1,
+            attachment: 1,
+            streams: 1,
             slots: Vec::new(),
             kept: Vec::new(),
             copy: 0,
@@ -728,7 +711,7 @@ fn a_node_stops_after_its_last_claim() {
     copied.ownership.stop();
     let slots = SlotSet::from_iter([copied.slot]);
     assert!(
-        claim.begin_batch(&slots).is_none(),
+        claim.begin_batch(Box::new(slots.clone())).is_none(),
         "it would leave half of a batch if it failed"
     );
     run(async {

@@ -8,7 +8,7 @@ use larder::base::slot::{SLOT_COUNT, Slot, slot_of};
 use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::{SlotRange, SlotTable, TableVersion};
-use larder::hub::mailboxes::replication::WritePosition;
+use larder::hub::replication::WritePosition;
 use larder::peer::node::Node;
 use larder::raft::RaftStatus;
 use larder::store::db::Db;

@@ -500,7 +500,11 @@ async fn live(
     freezes::enroll(clock.clone(), plan.rate);
     let mut config = Config {
         cluster_enabled: true,
-        threads: if plan.has_gateway { WORKERS as u64 } else { 1 },
+        threads: if plan.has_gateway {
+            WORKERS
+        } else {
+            1 + plan.number % 3
+        } as u64,
         gateway_port: settings.client_address.gateway_port,
         cluster_node_timeout: plan.node_timeout_ms,
         cluster_join_delay: JOIN_DELAY_S,
@@ -554,6 +558,11 @@ async fn live(
         has_saved: false,
         server: plan.has_gateway.then(|| Server::start(&hub)),
     });
+    // Without a server, the commands come from the test, and the workers only replicate them.
+    for worker in (0..hub.stats.workers.len()).filter(|_| !plan.has_gateway) {
+        let hub = Arc::clone(&hub);
+        tokio::spawn(async move { hub.replication.run_sender(worker).await });
+    }
     // Unlike a real process, this one leaves the file in place. The next one must notice that it is
     // outdated.
     let restored = restart::load(&hub, restart::find_snapshot(&hub, &hub.config.load())?)?;

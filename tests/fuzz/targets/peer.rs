@@ -6,6 +6,7 @@
 use larder::base::limits::{CLUSTER_NODES_MAX, PEER_HELLO_MAX_BYTES};
 use larder::hub::pubsub::forward::Records;
 use larder::peer::gossip::{codec, metadata, seeds};
+use larder::peer::replication::changesets::Acknowledgement;
 use larder::peer::rpc::message::{self, RpcRequest};
 use larder::peer::transport::frame::{
     GREETING_BYTES, LinkClass, PeerHello, Reassembler, check_greeting, fragments, greeting,
@@ -27,6 +28,10 @@ pub fn run(input: &[u8]) {
             message::decode::<RpcRequest>(&message::encode(&request, tail)),
             Some((request, tail))
         );
+    }
+    if let Some(acknowledgement) = Acknowledgement::decode(rest) {
+        let again = Acknowledgement::decode(&message::encode(&acknowledgement, &[]));
+        assert_eq!(again, Some(acknowledgement));
     }
     if let Ok(hello) = PeerHello::decode(rest) {
         assert!(rest.len() <= PEER_HELLO_MAX_BYTES);

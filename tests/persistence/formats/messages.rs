@@ -23,6 +23,7 @@ use larder::hub::overview::report::Report;
 use larder::hub::pubsub::forward::{ForwardQueues, Records};
 use larder::peer::gossip::codec;
 use larder::peer::gossip::metadata::{self, NodeMetadata};
+use larder::peer::replication::changesets::{Acknowledgement, MessageHeader};
 use larder::peer::rpc::abridged;
 use larder::peer::rpc::message::{self, RpcRequest, RpcResponse};
 use larder::peer::transport::frame::{HEADER_BYTES, LinkClass, PeerHello, Reassembler, fragments};
@@ -75,6 +76,8 @@ fn requests_and_responses_are_frozen() {
     });
     check_rpc::<RpcRequest>("rpc-request");
     check_rpc::<RpcResponse>("rpc-response");
+    check_rpc::<MessageHeader>("stream-message");
+    check_rpc::<Acknowledgement>("stream-acknowledgement");
     check_postcard::<RaftMessage>("raft-message");
     check_postcard::<RaftReply>("raft-reply");
     check_postcard::<SlotTable>("slot-table");

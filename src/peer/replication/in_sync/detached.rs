@@ -1,6 +1,6 @@
 //! Copies that stay in sync while their node or this one is stopped.
 //!
-//! A copy is [detached](larder_hub::mailboxes::replication) from the stop of its member, or of this
+//! A copy is [detached](larder_hub::replication) from the stop of its member, or of this
 //! node, on. It stays in sync until a write misses it. When both nodes run again, the stream
 //! *resumes* its slots, and a [`Repair`] compares them. They stay detached until its end: the copy
 //! may have a key that this node has evicted, and the log would not show its deletion.
@@ -210,7 +210,7 @@ impl InSyncSets {
         if unrepaired.is_none() {
             // Only failures with a working stream count. A member that is down may have a valid
             // snapshot, and its absence may not be recorded yet.
-            if !replica.is_stalled() && streams.open_stream(process).is_some() {
+            if !replica.is_stalled() && streams.attachment(process).is_some() {
                 replica.failed_comparisons += 1;
             }
             if replica.failed_comparisons < FAILED_COMPARISONS_MAX {

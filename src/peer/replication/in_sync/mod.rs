@@ -22,8 +22,8 @@ use tokio::time::{sleep, timeout};
 
 use self::proposals::update_ready;
 use crate::node::Node;
+use crate::replication::attach::keep_attached;
 use crate::replication::copy_batches::{CopyBatches, EndedBatch};
-use crate::replication::sender;
 use crate::replication::streams::ReplicaStreams;
 use crate::slots::copies::report_forbidden;
 use larder_base::clock::{MonoTime, RunTime};
@@ -408,7 +408,7 @@ impl InSyncSets {
             .map(|(process, _)| *process)
             .collect();
         for process in node.streams().set_replicas(&processes) {
-            tokio::spawn(sender::send_changes(Arc::clone(&node), process));
+            tokio::spawn(keep_attached(Arc::clone(&node), process));
         }
         if !unlogged.all.is_empty() {
             // If this node has lost its own copy of a slot, the replicas have other keys and must

@@ -1,70 +1,71 @@
 //! The messages of a stream: the changesets that go into the next one, and those that count as
-//! applied after a response.
-
-use std::time::Duration;
+//! applied after an acknowledgement.
 
 use super::{KEEPALIVE, MESSAGE_BYTES, SentMessage, ShardPosition, Stream};
 use crate::replication::changesets::{ChangesetPart, PART_HEAD_BYTES, put_change};
+use crate::task_yield::LOCK_WAIT;
 use larder_base::clock::RunTime;
-use larder_base::slot::Slot;
 use larder_store::keyspace::Keyspace;
+use larder_store::shard_set::ShardSet;
 use larder_store::transfer::changeset::ChangesetReader;
 
-/// Longest wait for the lock of a shard. Its changesets are sent later if a command holds it for
-/// longer.
-const BUSY_WAIT: Duration = Duration::from_millis(50);
+/// Bytes and messages that may await their acknowledgement. One message may exceed the bytes.
+pub(super) const IN_FLIGHT_BYTES_MAX: usize = 4 * 1024 * 1024;
+const IN_FLIGHT_MESSAGES_MAX: usize = 1024;
 
 impl Stream {
-    /// Appends the changes of the next message to `payload`. Returns false if there is nothing to
-    /// send, or no credit. `sealed` has the next changeset of each shard. Slots leave the stream if
-    /// changesets with their changes were dropped.
+    /// Replaces `payload` with the changes of the next message. Returns false if there is nothing
+    /// to send, or too much is in flight.
+    ///
+    /// `sealed` has the next changeset of each shard. Only the `shards` are read, and those that a
+    /// long command holds leave that set.
     pub(crate) fn next_message(
         &mut self,
         keyspace: &Keyspace,
         sealed: &[u64],
+        shards: &mut ShardSet,
         now: RunTime,
         payload: &mut Vec<u8>,
     ) -> bool {
-        if !self.is_open || self.in_flight_bytes >= self.credit {
+        let is_full = self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX
+            || self.in_flight.len() >= IN_FLIGHT_MESSAGES_MAX;
+        if !self.is_open || is_full {
             return false;
         }
 
+        payload.clear();
         let mut message = SentMessage {
             sent_at: now,
             bytes: 0,
             changesets: Vec::new(),
         };
-        let start = payload.len();
         // The position of its shard is already behind this changeset, so later changesets would
         // overtake its rest.
         if let Some((shard, reader)) = self.split_changeset.take() {
             self.add_changeset(keyspace, shard, reader, payload, &mut message.changesets);
         }
 
-        let shards = self.shards.len();
         // Each message begins behind the last shard of the one before, or a busy shard would starve
         // the later ones.
-        for shard in (self.first_shard..self.first_shard + shards).map(|number| number % shards) {
+        let earlier = *shards & ShardSet::of_range(0..self.first_shard);
+        for shard in shards.without(earlier).into_iter().chain(earlier) {
             if payload.len() >= MESSAGE_BYTES {
                 break;
             }
-            self.add_changesets(
-                keyspace,
-                shard,
-                sealed[shard],
-                payload,
-                &mut message.changesets,
-            );
-            // The log has dropped changesets that the replica needs. The next stream sends the
-            // changesets of this message again.
-            if !self.is_open {
+            let ends = &mut message.changesets;
+            if !self.add_changesets(keyspace, shard, sealed[shard], payload, ends) {
+                shards.remove(shard);
+            }
+            // The next attachment sends the changesets of this message again.
+            if self.lost_shard.is_some() {
+                self.close();
                 return false;
             }
-            self.first_shard = (shard + 1) % shards;
+            self.first_shard = shard + 1;
         }
 
         let is_idle = self.in_flight.is_empty();
-        if payload.len() == start {
+        if payload.is_empty() {
             // These changesets have no changes for the replica, so they need no message. But they
             // must not count before the messages in flight, because a changeset number stands for
             // all earlier changesets, too.
@@ -85,13 +86,14 @@ impl Stream {
             self.progress_at = now;
         }
         self.sent_at = now;
-        message.bytes = payload.len() - start;
+        message.bytes = payload.len();
         self.in_flight_bytes += message.bytes;
         self.in_flight.push_back(message);
         self.next_sequence += 1;
         true
     }
 
+    /// Adds the next changesets of a shard. Returns false if it is locked.
     fn add_changesets(
         &mut self,
         keyspace: &Keyspace,
@@ -99,31 +101,22 @@ impl Stream {
         sealed: u64,
         payload: &mut Vec<u8>,
         ends: &mut Vec<(u8, u64)>,
-    ) {
+    ) -> bool {
         let ShardPosition { next, held, .. } = self.shards[shard];
         let end = held.map_or(sealed, |first| first.min(sealed));
         if next == 0 || next >= end {
-            return;
+            return true;
         }
 
         let Some(changesets) = keyspace
-            .try_lock_for(shard, BUSY_WAIT)
+            .try_lock_for(shard, LOCK_WAIT)
             .map(|shard| shard.changesets_from(next))
         else {
-            return;
+            return false;
         };
         let Some(changesets) = changesets else {
-            // The log has dropped changesets that the replica needs. The slots of one shard are not
-            // adjacent, and would split the slot table into thousands of ranges. So all slots of
-            // its database leave; their next copy is only the difference.
-            let is_lost = |slot: &Slot| {
-                keyspace
-                    .map_of(slot.database())
-                    .database_shards()
-                    .contains(&shard)
-            };
-            self.remove_slots(keyspace, &self.slots.iter().filter(is_lost).collect());
-            return self.close();
+            self.lost_shard = Some(shard);
+            return true;
         };
 
         for changeset in changesets
@@ -131,7 +124,7 @@ impl Stream {
             .take_while(|changeset| changeset.number < end)
         {
             if payload.len() >= MESSAGE_BYTES {
-                return;
+                break;
             }
             self.add_changeset(
                 keyspace,
@@ -141,6 +134,7 @@ impl Stream {
                 ends,
             );
         }
+        true
     }
 
     /// Adds the rest of a changeset, or as much as fills the message.
@@ -163,7 +157,7 @@ impl Stream {
             keyspace
                 .shard_map()
                 .slot_at(shard, slot)
-                .filter(|slot| self.slots.contains(*slot))
+                .filter(|slot| self.slots.copies.contains(*slot))
         };
         let is_complete = reader.read(select, |slot, record| {
             put_change(slot, record, payload);
@@ -200,10 +194,9 @@ impl Stream {
     }
 
     /// Records that the replica has applied the first `messages` messages of this stream.
-    pub fn record_applied(&mut self, messages: u64, credit: usize, now: RunTime) {
+    pub(crate) fn record_applied(&mut self, messages: u64, now: RunTime) {
         let first = self.next_sequence - self.in_flight.len() as u64;
-        // A response counts all messages of the stream, so it makes up for a lost one, and a
-        // repeated one changes nothing.
+        // An acknowledgement counts all messages of the stream, so a repeated one changes nothing.
         for _ in first..messages.min(self.next_sequence) {
             let Some(message) = self.in_flight.pop_front() else {
                 break;
@@ -213,14 +206,14 @@ impl Stream {
             self.longest_wait = self.longest_wait.max(wait);
             self.count_applied(&message.changesets);
             self.progress_at = now;
+            self.acknowledged_at = now;
             self.is_caught_up = self.in_flight.is_empty();
         }
 
         debug_assert!(
             !self.in_flight.is_empty() || self.in_flight_bytes == 0,
-            "each message returns its credit"
+            "each message leaves with its bytes"
         );
-        self.credit = credit;
     }
 
     fn count_applied(&mut self, changesets: &[(u8, u64)]) {

@@ -1,5 +1,5 @@
-//! Stream of changes to one replica: its slots, the changesets that the replica has, and the
-//! messages on their way.
+//! A stream: the changes of one worker's shards for one replica. It knows the changesets that the
+//! replica has, and the messages on their way.
 //!
 //! The replica gets the changesets of each shard in order, but only the changes of its own slots. A
 //! changeset without such changes is not sent, and counts as applied with the changesets before it.
@@ -14,12 +14,12 @@ mod messages;
 mod tests;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use larder_base::clock::RunTime;
-use larder_base::slot::Slot;
 use larder_cluster::slot_set::SlotSet;
-use larder_store::keyspace::Keyspace;
+use larder_store::key::ShardMap;
 use larder_store::shard_set::ShardSet;
 use larder_store::transfer::changeset::ChangesetReader;
 
@@ -27,55 +27,68 @@ use larder_store::transfer::changeset::ChangesetReader;
 pub const MESSAGE_BYTES: usize = 256 * 1024;
 /// Time without messages after which an empty one is sent, so that each side notices if the other
 /// is gone.
-pub(crate) const KEEPALIVE: Duration = Duration::from_secs(2);
+const KEEPALIVE: Duration = Duration::from_secs(2);
+/// A stream without an acknowledgement for this long gets a new link.
+const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the attempts to open a stream have found out about its replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Reach {
-    Connected,
-    Disconnected,
-    /// Its port refuses connections.
-    Gone,
+/// The slots of a replica, as its streams need them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StreamSlots {
+    /// Slots with a complete copy at the replica.
+    copies: Arc<SlotSet>,
+    /// The shards of these slots.
+    used: ShardSet,
+    /// Whether replies wait for the replica in any slot.
+    is_counted: bool,
+    /// Shards in which the replica lacks slots for which replies wait. It may have an old copy
+    /// there, so no changeset counts as applied.
+    lacking: ShardSet,
 }
 
-/// A stream, and the state that continues from one stream to the next.
+impl StreamSlots {
+    /// For a replica that has the `copies`, and for which replies wait in the `counted` slots.
+    pub(crate) fn new(shard_map: &ShardMap, copies: &SlotSet, counted: &SlotSet) -> Self {
+        Self {
+            copies: Arc::new(copies.clone()),
+            used: shard_map.shards_of(copies.iter()),
+            is_counted: !counted.is_empty(),
+            lacking: shard_map.shards_of(counted.without(copies).iter()),
+        }
+    }
+}
+
+/// A changeset with a key that the replica has lost.
+#[derive(Clone, Copy)]
+pub(crate) struct Repair {
+    pub(crate) shard: usize,
+    pub(crate) changeset: u64,
+}
+
+/// A stream, and the state that continues from one attachment to the next.
 #[derive(Debug)]
-pub struct Stream {
-    /// Process of the replica.
-    pub incarnation: u64,
-    /// Number of the present stream; 0 before the first.
-    pub number: u64,
-    pub is_open: bool,
-    pub(crate) reach: Reach,
-    /// It has made no progress for so long that it may be suspended.
-    pub(crate) is_silent: bool,
-    /// The longest wait for a response since this was last reset.
+pub(crate) struct Stream {
+    /// Number of the present attachment; 0 before the first.
+    pub(crate) attachment: u64,
+    pub(crate) is_open: bool,
+    /// The longest wait for an acknowledgement since this was last reset.
     pub(crate) longest_wait: Duration,
-    /// Number of the stream that is being opened; 0 if its request is outdated.
-    pub opening: u64,
-    /// Slots with a complete copy at the replica.
-    pub slots: SlotSet,
-    /// Slots for which replies wait for the replica. It keeps its copies of them, also without
-    /// further changes.
-    pub counted: SlotSet,
-    /// Shards in which the replica lacks slots for which replies wait, as bits. No changeset counts
-    /// as applied there.
-    lacking: ShardSet,
+    /// The log of this shard has dropped changesets that the replica needs. The stream is closed,
+    /// and the next attachment must do without its slots.
+    pub(crate) lost_shard: Option<usize>,
+    slots: StreamSlots,
     shards: Vec<ShardPosition>,
     in_flight: VecDeque<SentMessage>,
     in_flight_bytes: usize,
-    /// Bytes that the replica accepts before it has applied them.
-    credit: usize,
     /// Number of the next message within the stream.
-    pub next_sequence: u64,
+    pub(crate) next_sequence: u64,
     /// Number of lost keys that the replica has reported in this stream.
-    pub known_missing: u64,
+    pub(crate) known_missing: u64,
     /// A changeset that continues in the next message, and its shard.
     split_changeset: Option<(usize, ChangesetReader)>,
     /// The shard with which the next message begins.
     first_shard: usize,
     /// Last time at which the replica had everything or made progress.
-    pub progress_at: RunTime,
+    pub(crate) progress_at: RunTime,
     /// Changesets that the replica has not applied, one for each shard, and a time at which they
     /// were sealed already.
     checkpoint: (Vec<u64>, RunTime),
@@ -83,6 +96,8 @@ pub struct Stream {
     is_caught_up: bool,
     /// Time of the last message.
     sent_at: RunTime,
+    /// Time at which the replica last acknowledged a message.
+    acknowledged_at: RunTime,
     /// Changesets that the replica has applied since the last call of [`Stream::take_applied`].
     applied: Vec<(u8, u64)>,
 }
@@ -113,22 +128,16 @@ struct SentMessage {
 
 impl Stream {
     /// A stream without slots, which is not open.
-    pub fn new(incarnation: u64, shards: usize, now: RunTime) -> Self {
+    pub(crate) fn new(shards: usize, now: RunTime) -> Self {
         Self {
-            incarnation,
-            number: 0,
+            attachment: 0,
             is_open: false,
-            reach: Reach::Connected,
-            is_silent: false,
             longest_wait: Duration::ZERO,
-            opening: 0,
-            slots: SlotSet::default(),
-            counted: SlotSet::default(),
-            lacking: ShardSet::EMPTY,
+            lost_shard: None,
+            slots: StreamSlots::default(),
             shards: vec![ShardPosition::default(); shards],
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
-            credit: 0,
             next_sequence: 0,
             known_missing: 0,
             split_changeset: None,
@@ -137,29 +146,22 @@ impl Stream {
             checkpoint: (Vec::new(), now),
             is_caught_up: true,
             sent_at: now,
+            acknowledged_at: now,
             applied: Vec::new(),
         }
     }
 
     /// Ends the present stream. Messages on their way do not count any more.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.is_open = false;
-        self.opening = 0;
         self.in_flight.clear();
         self.in_flight_bytes = 0;
         self.split_changeset = None;
     }
 
-    /// Opens a stream with this number. The replica has copies of these slots, and has applied
-    /// these changesets.
-    pub fn open(&mut self, number: u64, slots: &SlotSet, changesets: &[(u8, u64)], credit: usize) {
+    /// Opens the stream for an attachment. The replica has applied these changesets.
+    pub(crate) fn open(&mut self, attachment: u64, changesets: &[(u8, u64)]) {
         self.close();
-        // The replica has lost copies for which replies may wait. No changeset counts until
-        // `set_counted` has found their shards.
-        if !self.slots.is_subset(slots) {
-            self.lacking = ShardSet::ALL;
-        }
-        self.slots = self.slots.intersection(slots);
         for &(shard, applied) in changesets {
             if let Some(position) = self
                 .shards
@@ -177,30 +179,18 @@ impl Stream {
             // The replica drops its incomplete atomic batches when a stream opens.
             position.is_batch_open = false;
         }
-        for shard in 0..self.shards.len() {
-            self.report_applied(shard);
-        }
-        self.number = number;
+        self.report_all();
+
+        self.attachment = attachment;
         self.is_open = true;
-        self.reach = Reach::Connected;
-        self.credit = credit;
         self.next_sequence = 0;
     }
 
-    /// Removes slots from the stream.
-    pub fn remove_slots(&mut self, keyspace: &Keyspace, removed: &SlotSet) {
-        self.slots = self.slots.without(removed);
-        self.lacking |= keyspace
-            .shard_map()
-            .shards_of(self.counted.intersection(removed).iter());
-        self.forget_unused_shards(keyspace);
-    }
-
-    /// Drops the positions in shards without a slot of this stream, whose logs may end.
-    pub(crate) fn forget_unused_shards(&mut self, keyspace: &Keyspace) {
-        let used = keyspace.shard_map().shards_of(self.slots.iter());
+    /// Replaces the slots. The positions in the shards of new ones must be set already.
+    pub(crate) fn set_slots(&mut self, slots: StreamSlots) {
+        // The log of a shard without slots may end.
         for (shard, position) in self.shards.iter_mut().enumerate() {
-            if !used.contains(shard) {
+            if !slots.used.contains(shard) {
                 // These two may belong to a first copy whose slots have not joined yet.
                 let ShardPosition {
                     held, repaired_by, ..
@@ -212,63 +202,59 @@ impl Stream {
                 };
             }
         }
+
+        self.slots = slots;
+        self.report_all();
     }
 
     /// Holds the changesets of a shard from `first` on, until [`Stream::join`] or
     /// [`Stream::release`].
-    pub fn hold(&mut self, shard: usize, first: u64) {
+    pub(crate) fn hold(&mut self, shard: usize, first: u64) {
         debug_assert!(first > 0, "changesets are numbered from 1");
         self.shards[shard].held = Some(first);
     }
 
     /// Sends held changesets, without those of the slots that were to join.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         for position in &mut self.shards {
             position.held = None;
         }
     }
 
-    /// Adds slots of which the replica has a copy up to the held changesets. Returns false while
-    /// earlier changesets are missing there.
-    pub fn join(&mut self, slots: &SlotSet) -> bool {
-        // Earlier changesets may have changes of the joining slots, logged for another replica. The
-        // copy includes these. If the slots joined while such a changeset can still be sent, the
-        // replica would apply its changes twice.
-        let is_missing = |position: &ShardPosition| {
-            position
-                .held
-                .is_some_and(|first| position.next != 0 && position.applied + 1 < first)
-        };
-        if self.shards.iter().any(is_missing) {
-            return false;
-        }
-        for shard in 0..self.shards.len() {
-            let position = &mut self.shards[shard];
-            if let Some(first) = position.held.take() {
-                if position.next == 0 {
-                    position.next = first;
-                    position.applied = first - 1;
-                }
-                self.report_applied(shard);
-            }
-        }
-        self.slots = self.slots.union(slots);
-        true
+    /// Whether the replica has all changesets before the held ones.
+    ///
+    /// They may have changes of the joining slots, logged for another replica. The copy includes
+    /// these. If the slots joined while such a changeset can still be sent, the replica would apply
+    /// its changes twice.
+    pub(crate) fn can_join(&self) -> bool {
+        self.shards.iter().all(|position| {
+            let is_complete = |first| position.next == 0 || position.applied + 1 >= first;
+            position.held.is_none_or(is_complete)
+        })
     }
 
-    /// Adds slots that this node has taken over with the same keys as the replica. Their changes
-    /// begin with the changesets in `first`: shards and numbers. The next stream tells the replica.
-    pub fn adopt(&mut self, slots: &SlotSet, first: impl Iterator<Item = (usize, u64)>) {
-        for (shard, first) in first {
-            let position = &mut self.shards[shard];
-            if position.next == 0 {
-                // A first copy in this shard may need the log from an earlier changeset on.
-                position.next = position.held.unwrap_or(first).min(first);
-                position.applied = position.next - 1;
+    /// Continues with `slots`. The replica has a copy of the new ones up to the held changesets.
+    pub(crate) fn join(&mut self, slots: StreamSlots) {
+        for position in &mut self.shards {
+            if let Some(first) = position.held.take()
+                && position.next == 0
+            {
+                position.next = first;
+                position.applied = first - 1;
             }
         }
-        self.slots = self.slots.union(slots);
-        self.close();
+        self.set_slots(slots);
+    }
+
+    /// Prepares for slots that this node has taken over with the same keys as the replica. Their
+    /// changes in this shard begin with the changeset `first`.
+    pub(crate) fn adopt(&mut self, shard: usize, first: u64) {
+        let position = &mut self.shards[shard];
+        if position.next == 0 {
+            // A first copy in this shard may need the log from an earlier changeset on.
+            position.next = position.held.unwrap_or(first).min(first);
+            position.applied = position.next - 1;
+        }
     }
 
     /// Time since some changeset was sealed that the replica has not applied. It is as exact as the
@@ -276,7 +262,7 @@ impl Stream {
     pub(crate) fn lag(&mut self, sealed: &[u64], now: RunTime) -> Duration {
         // The checkpoint moves only when the replica has reached it. So a replica that makes steady
         // progress, but less than the primary, shows a growing lag.
-        if self.has_applied(&self.checkpoint.0) {
+        if self.has_applied(0..self.shards.len(), &self.checkpoint.0) {
             self.checkpoint = (
                 sealed.iter().map(|end| end.saturating_sub(1)).collect(),
                 now,
@@ -291,9 +277,9 @@ impl Stream {
     }
 
     /// Records that a changeset repairs a key that the replica has lost.
-    pub(crate) fn note_repair(&mut self, shard: usize, changeset: u64) {
-        let position = &mut self.shards[shard];
-        position.repaired_by = position.repaired_by.max(changeset);
+    pub(crate) fn note_repair(&mut self, repair: Repair) {
+        let position = &mut self.shards[repair.shard];
+        position.repaired_by = position.repaired_by.max(repair.changeset);
     }
 
     /// The first changeset that the replica may still need from the log of a shard.
@@ -303,12 +289,17 @@ impl Stream {
         next.into_iter().chain(position.held).min()
     }
 
-    /// Whether the replica has applied these changesets, one for each shard.
-    pub(crate) fn has_applied(&self, changesets: &[u64]) -> bool {
-        let is_applied = |(position, changeset): (&ShardPosition, &u64)| {
-            position.next == 0 || position.applied >= (*changeset).max(position.repaired_by)
-        };
-        self.shards.iter().zip(changesets).all(is_applied)
+    /// Whether the replica has applied, in each of these shards, its entry in `changesets`.
+    pub(crate) fn has_applied(
+        &self,
+        shards: impl IntoIterator<Item = usize>,
+        changesets: &[u64],
+    ) -> bool {
+        shards.into_iter().all(|shard| {
+            let position = &self.shards[shard];
+            let is_applied = |wanted: &u64| position.applied >= position.repaired_by.max(*wanted);
+            position.next == 0 || changesets.get(shard).is_none_or(is_applied)
+        })
     }
 
     /// Whether it is the replica's turn: to open the stream, or to respond. Changesets that this
@@ -317,29 +308,27 @@ impl Stream {
         !self.is_open || !self.is_caught_up
     }
 
-    /// Whether the stream is open, and has all slots for which replies wait.
-    pub(crate) fn is_whole(&self) -> bool {
-        self.is_open && self.lacking.is_empty()
+    /// Whether replies wait for the replica in any slot.
+    pub(crate) fn is_counted(&self) -> bool {
+        self.slots.is_counted
     }
 
-    /// Whether messages other than heartbeats await their response.
-    pub(crate) fn has_changes_in_flight(&self) -> bool {
-        self.in_flight_bytes > 0
+    /// Whether the replica lacks a slot for which replies wait.
+    pub(crate) fn lacks_slots(&self) -> bool {
+        !self.slots.lacking.is_empty()
     }
 
-    /// The time at which the oldest message without a response was sent.
-    pub(crate) fn awaits_response_since(&self) -> Option<RunTime> {
-        self.in_flight.front().map(|message| message.sent_at)
+    /// Whether a message has waited too long for its acknowledgement. Behind others, it waits from
+    /// their acknowledgement on, so that a slow link does not fail while it works.
+    pub(crate) fn is_overdue(&self, now: RunTime) -> bool {
+        self.in_flight.front().is_some_and(|message| {
+            now > message.sent_at.max(self.acknowledged_at) + ACKNOWLEDGEMENT_TIMEOUT
+        })
     }
 
-    /// Sets the slots for which replies wait for the replica. If it lacks one of them, it may have
-    /// an old copy. Then no write in this shard counts as applied, until the slot no longer does.
-    pub(crate) fn set_counted(&mut self, counted: &SlotSet, shard_of: impl Fn(Slot) -> usize) {
-        let lacking = counted.without(&self.slots).iter().map(shard_of).collect();
-        if std::mem::replace(&mut self.lacking, lacking) != lacking {
-            for shard in 0..self.shards.len() {
-                self.report_applied(shard);
-            }
+    fn report_all(&mut self) {
+        for shard in 0..self.shards.len() {
+            self.report_applied(shard);
         }
     }
 
@@ -357,13 +346,13 @@ impl Stream {
             next == 0 || applied < next,
             "a changeset is applied only after it was sent"
         );
-        if next != 0 && applied >= repaired_by && !self.lacking.contains(shard) {
+        if next != 0 && applied >= repaired_by && !self.slots.lacking.contains(shard) {
             self.applied.push((shard as u8, applied));
         }
     }
 
     /// The changesets that the replica has applied since the last call: shards and numbers.
-    pub(crate) fn take_applied(&mut self) -> Vec<(u8, u64)> {
-        std::mem::take(&mut self.applied)
+    pub(crate) fn take_applied(&mut self) -> impl Iterator<Item = (u8, u64)> {
+        self.applied.drain(..)
     }
 }

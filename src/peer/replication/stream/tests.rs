@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{KEEPALIVE, MESSAGE_BYTES, Stream};
+use super::messages::IN_FLIGHT_BYTES_MAX;
+use super::{ACKNOWLEDGEMENT_TIMEOUT, KEEPALIVE, MESSAGE_BYTES, Repair, Stream, StreamSlots};
 use crate::replication::changesets::{changes, parts};
 use larder_base::clock::RunTime;
 use larder_base::slot::{Slot, slot_of};
@@ -12,8 +13,8 @@ use larder_store::db::{ExpiryUpdate, NewString};
 use larder_store::eviction::policy::Policy;
 use larder_store::key::ShardMap;
 use larder_store::keyspace::Keyspace;
+use larder_store::shard_set::ShardSet;
 
-const CREDIT: usize = 4 * MESSAGE_BYTES;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A primary with one shard and two replicated slots. The replica of the stream has only the first
@@ -31,22 +32,22 @@ struct Scene {
     applied: Option<u64>,
 }
 
+fn stream_slots(keyspace: &Keyspace, copies: &[Slot], counted: &[Slot]) -> StreamSlots {
+    let set_of = |slots: &[Slot]| SlotSet::from_iter(slots.iter().copied());
+    StreamSlots::new(keyspace.shard_map(), &set_of(copies), &set_of(counted))
+}
+
 impl Scene {
     fn new() -> Self {
         let keyspace = Keyspace::new(ShardMap::seeded(0, 1), Policy::NoEviction, 0, 1, 0);
         let slots = ["a", "b"].map(|key| slot_of(key.as_bytes()));
         let numbers = slots.map(|slot| keyspace.shard_map().slot_in_shard(slot));
         let first = keyspace.lock(0).log_slots(&numbers);
-        let mut stream = Stream::new(1, 1, RunTime::ZERO);
+        let mut stream = Stream::new(1, RunTime::ZERO);
         stream.hold(0, first);
-        assert!(
-            stream.join(&SlotSet::from_iter([slots[0]])),
-            "there are no earlier changesets"
-        );
-        let mut own = SlotSet::default();
-        own.insert(slots[0]);
-        stream.open(1, &own, &[], CREDIT);
-        stream.take_applied();
+        stream.join(stream_slots(&keyspace, &slots[..1], &[]));
+        stream.open(1, &[]);
+        drop(stream.take_applied());
         let received = BTreeMap::new();
         Self {
             keyspace,
@@ -85,8 +86,9 @@ impl Scene {
         let sealed = [self.sealed()];
         let mut payload = Vec::new();
         let sequence = self.stream.next_sequence;
+        let shards = &mut ShardSet::of(0);
         self.stream
-            .next_message(&self.keyspace, &sealed, self.now, &mut payload)
+            .next_message(&self.keyspace, &sealed, shards, self.now, &mut payload)
             .then_some(())?;
         if !is_lost {
             assert_eq!(sequence, self.messages, "the messages are numbered");
@@ -108,19 +110,14 @@ impl Scene {
 
     /// The replica acknowledges all messages. Returns the last changeset that counts as applied.
     fn acknowledge(&mut self) -> Option<u64> {
-        self.stream.record_applied(self.messages, CREDIT, self.now);
-        self.stream.take_applied().last().map(|(_, number)| *number)
+        self.stream.record_applied(self.messages, self.now);
+        self.stream.take_applied().last().map(|(_, number)| number)
     }
 
     fn reopen(&mut self) {
-        let slots = self.stream.slots.clone();
         let changesets = self.applied.map(|number| (0, number));
-        self.stream.open(
-            self.stream.number + 1,
-            &slots,
-            changesets.as_slice(),
-            CREDIT,
-        );
+        self.stream
+            .open(self.stream.attachment + 1, changesets.as_slice());
         self.messages = 0;
     }
 }
@@ -144,7 +141,7 @@ fn a_replica_receives_only_changes_of_its_slots() {
     // This changeset counts when the message before it is applied.
     let last = scene.write("b", 1);
     assert_eq!(scene.send(false), None);
-    assert!(scene.stream.awaits_response_since().is_some());
+    assert!(scene.stream.awaits_replica());
     assert_eq!(scene.acknowledge(), Some(last));
     assert_eq!(scene.received, BTreeMap::from([(scene.slots[0], 1)]));
     assert!(!scene.stream.awaits_replica());
@@ -174,14 +171,15 @@ fn changesets_of_a_joining_slot_are_held() {
     let before = scene.write("a", 1);
     scene.stream.hold(0, before + 1);
     scene.write("b", 1);
-    let joining = SlotSet::from_iter([scene.slots[1]]);
     assert!(
-        !scene.stream.join(&joining),
+        !scene.stream.can_join(),
         "the replica lacks the first changeset"
     );
     assert!(scene.send(false).is_some());
     assert_eq!(scene.acknowledge(), Some(before));
-    assert!(scene.stream.join(&joining));
+    assert!(scene.stream.can_join());
+    let joined = stream_slots(&scene.keyspace, &scene.slots, &[]);
+    scene.stream.join(joined);
     assert!(scene.send(false).is_some());
     assert_eq!(
         scene.received,
@@ -194,29 +192,30 @@ fn a_repaired_key_delays_the_acknowledgement() {
     let mut scene = Scene::new();
     let first = scene.write("a", 1);
     assert!(scene.send(false).is_some());
-    scene.stream.note_repair(0, first + 1);
+    scene.stream.note_repair(Repair {
+        shard: 0,
+        changeset: first + 1,
+    });
     assert_eq!(scene.acknowledge(), None);
-    assert!(!scene.stream.has_applied(&[first]));
+    assert!(!scene.stream.has_applied([0], &[first]));
     let repair = scene.write("a", 1);
     assert!(scene.send(false).is_some());
     assert_eq!(scene.acknowledge(), Some(repair));
-    assert!(scene.stream.has_applied(&[repair]));
+    assert!(scene.stream.has_applied([0], &[repair]));
 }
 
 /// Otherwise, replies would leave although the replica could take the slot over with an old copy.
 #[test]
 fn no_changeset_counts_while_the_replica_lacks_a_counted_slot() {
     let mut scene = Scene::new();
-    let mut counted = SlotSet::default();
-    for slot in &scene.slots {
-        counted.insert(*slot);
-    }
-    scene.stream.set_counted(&counted, |_| 0);
+    let lacking = stream_slots(&scene.keyspace, &scene.slots[..1], &scene.slots);
+    scene.stream.set_slots(lacking);
     let changeset = scene.write("a", 1);
     assert!(scene.send(false).is_some());
     assert_eq!(scene.acknowledge(), None);
-    assert!(scene.stream.has_applied(&[changeset]));
-    scene.stream.set_counted(&scene.stream.slots.clone(), |_| 0);
+    assert!(scene.stream.has_applied([0], &[changeset]));
+    let whole = stream_slots(&scene.keyspace, &scene.slots[..1], &scene.slots[..1]);
+    scene.stream.set_slots(whole);
     assert_eq!(
         scene.acknowledge(),
         Some(changeset),
@@ -225,15 +224,15 @@ fn no_changeset_counts_while_the_replica_lacks_a_counted_slot() {
 }
 
 #[test]
-fn long_changesets_are_split_and_wait_for_credit() {
+fn long_changesets_are_split_and_wait_for_acknowledgements() {
     let mut scene = Scene::new();
-    let changeset = scene.write("a", 2 * CREDIT);
+    let changeset = scene.write("a", 2 * IN_FLIGHT_BYTES_MAX);
     let mut lengths = Vec::new();
     while scene.applied != Some(changeset) {
         match scene.send(false) {
             Some(length) => lengths.push(length),
             None => {
-                assert!(lengths.iter().sum::<usize>() >= CREDIT, "credit is left");
+                assert!(lengths.iter().sum::<usize>() >= IN_FLIGHT_BYTES_MAX);
                 assert_eq!(scene.acknowledge(), None, "the batch is incomplete");
                 lengths.clear();
             }
@@ -251,10 +250,9 @@ fn an_idle_stream_sends_signs_of_life() {
     assert_eq!(scene.send(false), Some(0));
     scene.now += SECOND;
     assert_eq!(scene.send(false), None, "there is no response yet");
-    assert_eq!(
-        scene.stream.awaits_response_since(),
-        Some(RunTime::ZERO + KEEPALIVE)
-    );
+    let deadline = RunTime::ZERO + KEEPALIVE + ACKNOWLEDGEMENT_TIMEOUT;
+    assert!(!scene.stream.is_overdue(deadline));
+    assert!(scene.stream.is_overdue(deadline + SECOND));
 }
 
 #[test]
@@ -264,15 +262,16 @@ fn a_replica_is_awaited_only_for_what_was_sent_to_it() {
     let command = scene.keyspace.lock(0);
     let sealed = [changeset + 1];
     let stream = &mut scene.stream;
-    assert!(!stream.next_message(&scene.keyspace, &sealed, scene.now, &mut Vec::new()));
+    let shards = &mut ShardSet::of(0);
+    assert!(!stream.next_message(&scene.keyspace, &sealed, shards, scene.now, &mut Vec::new()));
+    assert!(shards.is_empty(), "the caller tries again later");
     assert!(!stream.awaits_replica(), "the shard is locked");
 
     drop(command);
     assert!(scene.send(false).is_some());
     assert!(scene.stream.awaits_replica());
 
-    let slots = scene.stream.slots.clone();
-    scene.stream.open(2, &slots, &[], CREDIT);
+    scene.stream.open(2, &[]);
     assert!(scene.stream.awaits_replica(), "a new stream is no progress");
 }
 
@@ -282,6 +281,7 @@ fn a_replica_that_is_too_far_behind_loses_its_slots() {
     let changeset = scene.write("a", 1);
     scene.keyspace.lock(0).release_changesets(changeset + 1);
     assert_eq!(scene.send(false), None);
-    assert!(scene.stream.slots.is_empty() && !scene.stream.is_open);
+    assert!(scene.stream.lost_shard == Some(0) && !scene.stream.is_open);
+    scene.stream.set_slots(StreamSlots::default());
     assert_eq!(scene.stream.first_needed(0), None);
 }

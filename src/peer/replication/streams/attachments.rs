@@ -1,236 +1,186 @@
-//! The messages of the streams: the request that opens one, the changesets, and the responses of
-//! the replica.
+//! Attaches a replica: the request that opens its streams, their links, and their end.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use super::{ReplicaStreams, StreamsState};
+use super::share::log_lost_key;
+use super::{Replica, ReplicaStreams};
 use crate::replication::stream::Stream;
-use crate::rpc::message::{self, RpcRequest, RpcResponse, SendTime};
-use larder_base::clock::RunTime;
+use crate::rpc::message::{RpcRequest, RpcResponse};
+use crate::transport::stream_link::StreamLink;
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_store::transfer::incoming::LostKey;
 
-/// A stream without a response for this long is opened again, because messages were lost.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// What the attempts to attach a replica have found out about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reach {
+    Connected,
+    Disconnected,
+    /// Its port refuses connections.
+    Gone,
+}
 
 impl ReplicaStreams {
-    /// The signal that there may be changes to send. `None` once the stream has ended for good.
-    pub(crate) fn wake_signal(&self, to: NodeProcess) -> Option<Arc<Notify>> {
-        let state = self.state.lock();
-        let (_, wake) = state
-            .streams
-            .get(&to.id)
-            .filter(|(stream, _)| stream.incarnation == to.incarnation)?;
-        Some(Arc::clone(wake))
+    /// The signal that a stream to a replica has closed. `None` once they have ended for good.
+    pub(crate) fn close_signal(&self, to: NodeProcess) -> Option<Arc<Notify>> {
+        self.with_replica(to, |replica| Arc::clone(&replica.closed))
     }
 
-    /// Ends the present stream to a replica. Returns the request that opens the next one, and its
-    /// number.
-    pub fn reopen(&self, to: NodeProcess) -> Option<(u64, RpcRequest)> {
+    /// Closes the streams to a replica. Returns the request that attaches it anew, and its number.
+    pub(crate) fn reopen(&self, to: NodeProcess) -> Option<(u64, RpcRequest)> {
+        self.remove_lost_slots(to);
+
         let mut state = self.state.lock();
-        let stream = state.next_number();
+        let attachment = state.next_number();
         let copy = state.copies.get(&to.id).copied().unwrap_or(0);
         let joining = state.joining.get(&to.id).cloned().unwrap_or_default();
-        let table = self.hub.cluster.router.view().table.full_version();
+        let replica = state.replica(to)?;
+        self.close_streams(replica);
+        replica.opening = attachment;
 
-        self.with_locked_stream(&mut state, to, |(current, ..)| {
-            current.close();
-            current.opening = stream;
+        let request = RpcRequest::Attach {
+            attachment,
+            streams: self.share_count() as u8,
+            slots: replica.slots.to_ranges(),
             // The replica drops the copies that the request does not name. But a counted one may be
             // about to become in sync, and a joining one may be complete already.
-            let kept = current.counted.union(&joining).to_ranges();
-            (
-                stream,
-                RpcRequest::Attach {
-                    stream,
-                    slots: current.slots.to_ranges(),
-                    kept,
-                    copy,
-                    table,
-                },
-            )
-        })
+            kept: replica.counted.union(&joining).to_ranges(),
+            copy,
+            table: self.hub.cluster.router.view().table.full_version(),
+        };
+        Some((attachment, request))
     }
 
-    /// Opens a stream if the replica has accepted the request. Returns whether it has.
-    pub fn open(&self, to: NodeProcess, number: u64, response: &RpcResponse) -> bool {
+    /// Removes the slots whose changesets a log has dropped before the replica had them.
+    ///
+    /// The slots of one shard are not adjacent, and would split the slot table into thousands of
+    /// ranges. So all slots of its database leave; their next copy is only the difference.
+    fn remove_lost_slots(&self, to: NodeProcess) {
+        let mut lost_shards = Vec::new();
+        self.with_replica(to, |replica| {
+            self.change_streams(replica, |stream| {
+                lost_shards.extend(stream.lost_shard.take());
+            });
+        });
+
+        for shard in lost_shards {
+            let is_lost = |slot: &Slot| {
+                let shard_map = self.hub.keyspace.map_of(slot.database());
+                shard_map.database_shards().contains(&shard)
+            };
+            self.remove_slots(to, &self.slots(to).iter().filter(is_lost).collect());
+        }
+    }
+
+    /// The numbers of the shares whose streams to a replica have no link.
+    pub(crate) fn unlinked_shares(&self, to: NodeProcess) -> Vec<usize> {
+        let shares = self.each_share().enumerate();
+        let unlinked = shares.filter(|(_, share)| !share.has_link(to.id));
+        unlinked.map(|(number, _)| number).collect()
+    }
+
+    /// Gives the stream of a share to a replica its link.
+    pub(crate) fn set_link(&self, to: NodeProcess, share: usize, link: StreamLink) {
+        self.with_replica(to, |_| self.shares[share].0.lock().set_link(to.id, link));
+    }
+
+    /// Opens the streams to a replica that has accepted the attachment. Returns whether it has.
+    pub(crate) fn open(&self, to: NodeProcess, attachment: u64, response: &RpcResponse) -> bool {
         let RpcResponse::Attached {
             slots,
             changesets,
-            credit,
             missing,
         } = response
         else {
             return false;
         };
 
-        let slots = SlotSet::from_ranges(slots);
-        let credit = *credit as usize;
         // Changesets do not count as applied before these keys have arrived.
-        self.repair(to, missing);
-        self.with_stream(to, |(stream, ..)| {
-            // If the stream was closed since the request, its slots may have changed. The response
-            // knows nothing of added ones, so they would count as lost.
-            if stream.opening == number {
-                stream.open(number, &slots, changesets, credit);
-                stream.forget_unused_shards(&self.hub.keyspace);
-                stream.known_missing = missing.len() as u64;
-            }
-        });
+        for lost_keys in missing {
+            self.repair(to, lost_keys);
+        }
 
-        self.end_unused_logs(&mut self.state.lock());
+        let mut state = self.state.lock();
+        // If the streams were closed since the request, the slots may have changed. The response
+        // knows nothing of added ones, so they would count as lost.
+        if let Some(replica) = state.replica(to)
+            && replica.opening == attachment
+        {
+            replica.reach = Reach::Connected;
+            replica.slots = replica.slots.intersection(&SlotSet::from_ranges(slots));
+            let slots = self.stream_slots(replica);
+            for (number, mut share) in self.each_share().enumerate() {
+                let has_link = share.has_link(to.id);
+                share.change_stream(to.id, |stream| {
+                    // The slots come first. No changeset may count where a counted copy is lost.
+                    stream.set_slots(slots.clone());
+                    if has_link {
+                        stream.open(attachment, changesets);
+                        stream.known_missing = missing.get(number).map_or(0, Vec::len) as u64;
+                    }
+                });
+            }
+        }
+        self.end_unused_logs(&mut state);
+        drop(state);
+
         self.publish_unresponsive();
         true
     }
 
-    /// Ends the present stream to a replica. Its task opens the next one.
+    /// Closes the streams to a replica, which is then attached anew.
     pub fn close(&self, to: NodeProcess) {
-        self.with_stream(to, |(stream, _, wake)| {
-            stream.close();
-            wake.notify_one();
-        });
+        self.with_replica(to, |replica| self.close_streams(replica));
     }
 
-    /// Number of the present stream to a replica; `None` while none is open.
-    pub(crate) fn open_stream(&self, to: NodeProcess) -> Option<u64> {
-        self.with_stream(to, |(stream, ..)| stream.is_open.then_some(stream.number))?
+    pub(super) fn close_streams(&self, replica: &mut Replica) {
+        replica.opening = 0;
+        self.change_streams(replica, Stream::close);
+        replica.closed.notify_one();
     }
 
-    /// Replaces `out` with the next message for a replica. Returns false if there is none. A stream
-    /// without responses is closed instead.
-    pub(crate) fn next_message(&self, to: NodeProcess, out: &mut Vec<u8>) -> bool {
-        let keyspace = &self.hub.keyspace;
-        self.with_stream(to, |(stream, sealed, _)| {
-            let now = self.hub.run_time();
-            let is_overdue = |since: RunTime| now > since + RESPONSE_TIMEOUT;
-            // A message or its response may have been lost. The next stream finds out where to
-            // continue.
-            if stream.awaits_response_since().is_some_and(is_overdue) {
-                stream.close();
-                return false;
-            }
-
-            let Stream {
-                number,
-                next_sequence: sequence,
-                known_missing,
-                ..
-            } = *stream;
-            let request = RpcRequest::Changesets {
-                stream: number,
-                sequence,
-                sent: SendTime::now(&self.hub.clock),
-                known_missing,
-            };
-
-            out.clear();
-            out.extend(message::encode(&request, &[]));
-            stream.next_message(keyspace, sealed, now, out)
-        })
-        .unwrap_or(false)
-    }
-
-    /// Handles [`RpcRequest::Applied`]. Other notifications are ignored.
-    pub(crate) fn receive_applied(&self, from: NodeProcess, notification: &RpcRequest) {
-        let RpcRequest::Applied {
-            stream: number,
-            missing,
-            first_missing,
-            ..
-        } = notification
-        else {
-            return;
-        };
-
-        let known = self.with_stream(from, |(stream, ..)| {
-            if !stream.is_open || stream.number != *number {
-                return None;
-            }
-            // The replica repeats its lost keys until a message confirms them, and each must be
-            // sent only once.
-            let end = first_missing.saturating_add(missing.len() as u64);
-            let known = stream.known_missing;
-            stream.known_missing = known.max(end);
-            Some(known.saturating_sub(*first_missing) as usize)
-        });
-
-        if let Some(known) = known.flatten() {
-            // The messages do not count as applied before these keys have arrived.
-            self.repair(from, missing.get(known..).unwrap_or_default());
-            self.acknowledge(&mut self.state.lock(), from, notification);
-        }
-    }
-
-    /// As [`Self::receive_applied`], but returns false instead of waiting for a lock.
-    pub(crate) fn try_receive_applied(&self, from: NodeProcess, notification: &RpcRequest) -> bool {
-        if let RpcRequest::Applied { missing, .. } = notification
-            && missing.is_empty()
-            && let Some(mut state) = self.state.try_lock()
-        {
-            self.acknowledge(&mut state, from, notification);
-            return true;
-        }
-        false
-    }
-
-    /// Records an [`RpcRequest::Applied`] whose lost keys are in the log.
-    fn acknowledge(&self, state: &mut StreamsState, from: NodeProcess, notification: &RpcRequest) {
-        let RpcRequest::Applied {
-            stream: number,
-            messages,
-            credit,
-            pressure_bytes,
-            is_full,
-            is_refused,
-            ..
-        } = notification
-        else {
-            return;
-        };
-
-        let now = self.hub.run_time();
-        self.with_locked_stream(state, from, |(stream, _, wake)| {
-            // A later stream numbers its messages from 0 again, so this response would acknowledge
-            // messages that have not arrived.
-            if !stream.is_open || stream.number != *number {
-                return;
-            }
-            self.hub.keyspace.ledger.add_pressure(*pressure_bytes);
-            // Clients must be refused before the replies that wait for these messages make them
-            // send more.
-            self.hub.replication.set_full(from.id, *is_full);
-            // The response to a heartbeat leaves nothing to send.
-            if *is_refused || stream.has_changes_in_flight() {
-                wake.notify_one();
-            }
-            if *is_refused {
-                // The replica may have ended copies after it applied their changes. The next stream
-                // shows which.
-                stream.close();
-            } else {
-                stream.record_applied(*messages, *credit as usize, now);
+    /// As [`Self::close`], and the next streams get new links.
+    pub(crate) fn disconnect(&self, to: NodeProcess) {
+        self.with_replica(to, |_| {
+            for mut share in self.each_share() {
+                share.disconnect(to.id);
             }
         });
+    }
+
+    /// Number of the attachment of a replica; `None` unless all its streams are open.
+    pub(crate) fn attachment(&self, to: NodeProcess) -> Option<u64> {
+        self.with_replica(to, |replica| {
+            let is_open = self.all_streams(replica, |stream| stream.is_open);
+            is_open.then_some(replica.opening)
+        })?
+    }
+
+    /// Whether the port of a replica refuses connections, or it has no streams.
+    pub(crate) fn is_gone(&self, to: NodeProcess) -> bool {
+        self.with_replica(to, |replica| replica.reach == Reach::Gone)
+            .unwrap_or(true)
+    }
+
+    /// Records why a replica is not attached.
+    pub(crate) fn set_reach(&self, to: NodeProcess, reach: Reach) {
+        self.with_replica(to, |replica| replica.reach = replica.reach.max(reach));
+        self.publish_unresponsive();
     }
 
     /// Sends keys that a replica has lost as a whole. Until they arrive, changesets do not count as
     /// applied.
-    pub fn repair(&self, to: NodeProcess, missing: &[LostKey]) {
-        for lost in missing {
-            let Some(slot) = Slot::new(lost.slot) else {
-                continue;
-            };
-            let key = self.hub.keyspace.map_of(slot.database()).key(&lost.name);
-            let mut shard = self.hub.keyspace.lock(key.shard);
-            shard.log_key(&key);
-            let changeset = shard.log_position().unwrap_or(0);
-            drop(shard);
-            self.with_stream(to, |(stream, ..)| stream.note_repair(key.shard, changeset));
+    pub fn repair(&self, to: NodeProcess, lost_keys: &[LostKey]) {
+        for lost in lost_keys {
+            if let Some(repair) = log_lost_key(&self.hub.keyspace, lost) {
+                self.with_replica(to, |_| {
+                    self.share_of(repair.shard)
+                        .change_stream(to.id, |stream| stream.note_repair(repair));
+                });
+            }
         }
     }
 }

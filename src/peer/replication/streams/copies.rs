@@ -1,5 +1,5 @@
 //! First copies, as the streams know them: the log continues a copy, and then its slots join the
-//! stream.
+//! streams.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use tokio::sync::Mutex as AsyncMutex;
 
 use super::ReplicaStreams;
 use crate::replication::error::TransferError;
+use crate::replication::stream::Stream;
 use larder_base::invariant;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
@@ -41,74 +42,83 @@ impl ReplicaStreams {
         hand_to_log: impl FnOnce() -> Option<u64>,
     ) -> bool {
         let mut state = self.state.lock();
-        // The log begins under the lock of the streams. Otherwise its first changeset could be
-        // sealed and released before the stream holds it.
         invariant::check(
             state.copies.contains_key(&to.id),
             "changesets are held only during a first copy",
         );
+
+        // The log begins under the lock of the share. Otherwise its first changeset could be sealed
+        // and released before the stream holds it.
+        let mut share = self.share_of(shard);
         let Some(first) = hand_to_log() else {
             return false;
         };
-        self.with_locked_stream(&mut state, to, |(stream, ..)| stream.hold(shard, first));
+        if state.replica(to).is_some() {
+            share.change_stream(to.id, |stream| stream.hold(shard, first));
+        }
+        share.note_logged(shard, first);
+
         state.joining.insert(to.id, slots.clone());
-        state.note_logged(slots, &[(shard, first)]);
+        let logged = state.logged.union(slots);
+        self.set_logged(&mut state, logged);
         true
     }
 
-    /// Adds slots to a stream after their first copy, which the replica completed during the stream
-    /// `number`. Returns false while the replica lacks earlier changesets.
+    /// Adds slots to the streams after their first copy, which the replica completed during this
+    /// `attachment`. Returns false while the replica lacks earlier changesets.
     ///
     /// # Errors
-    /// The stream has ended for good, or `check_table` has failed. That runs under the lock, so the
-    /// slots cannot join after a later table has removed them.
+    /// The streams have ended for good, or `check_table` has failed. That runs under the lock, so
+    /// the slots cannot join after a later table has removed them.
     pub fn join(
         &self,
         to: NodeProcess,
-        number: Option<u64>,
+        attachment: Option<u64>,
         slots: &SlotSet,
         check_table: impl FnOnce() -> Result<(), TransferError>,
     ) -> Result<bool, TransferError> {
-        let shard_map = self.hub.keyspace.shard_map();
         let mut state = self.state.lock();
         check_table()?;
-        let has_joined = self.with_locked_stream(&mut state, to, |(stream, _, wake)| {
-            // The process may have left the slot table and returned since, and its new stream holds
-            // nothing.
-            let is_held = slots
-                .iter()
-                .all(|slot| stream.is_held(shard_map.shard_of(slot)));
-            wake.notify_one();
-            if !is_held {
-                return None;
+        let replica = state.replica(to).ok_or(TransferError::CopyLost)?;
+
+        // The process may have left the slot table and returned since, and its new streams hold
+        // nothing.
+        for shard in self.hub.keyspace.shard_map().shards_of(slots.iter()) {
+            let share = self.share_of(shard);
+            if !share.stream(to.id).is_some_and(|to| to.is_held(shard)) {
+                return Err(TransferError::CopyLost);
             }
-            let has_joined = stream.join(slots);
-            if has_joined && !(stream.is_open && number == Some(stream.number)) {
-                // The next stream shows whether the replica still has the copy.
-                stream.close();
-            }
-            Some(has_joined)
-        });
-        let has_joined = has_joined.flatten().ok_or(TransferError::CopyLost)?;
-        if has_joined {
-            state.joining.remove(&to.id);
         }
-        Ok(has_joined)
+        // A replica only gains changesets, so this stays true while the other shares are checked.
+        if !self.all_streams(replica, Stream::can_join) {
+            return Ok(false);
+        }
+
+        replica.slots = replica.slots.union(slots);
+        let joined = self.stream_slots(replica);
+        self.change_streams(replica, |stream| stream.join(joined.clone()));
+        let is_same = |stream: &Stream| stream.is_open && attachment == Some(stream.attachment);
+        if !self.all_streams(replica, is_same) {
+            // The next attachment shows whether the replica still has the copy.
+            self.close_streams(replica);
+        }
+
+        state.joining.remove(&to.id);
+        Ok(true)
     }
 
-    /// Records the end of a first copy. If it has not joined, the replica drops it when the next
-    /// stream opens.
+    /// Records the end of a first copy. If it has not joined, the replica drops it at the next
+    /// attachment.
     pub(crate) fn end_copy(&self, to: NodeProcess, has_joined: bool) {
         let mut state = self.state.lock();
         state.copies.remove(&to.id);
         if has_joined {
             return;
         }
-        self.with_locked_stream(&mut state, to, |(stream, _, wake)| {
-            stream.release();
-            stream.close();
-            wake.notify_one();
-        });
+        if let Some(replica) = state.replica(to) {
+            self.close_streams(replica);
+            self.change_streams(replica, Stream::release);
+        }
         if state.joining.remove(&to.id).is_some() {
             self.end_unused_logs(&mut state);
         }

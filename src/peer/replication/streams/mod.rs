@@ -1,36 +1,42 @@
-//! The streams of changes from this node, one for each replica, and the replication logs that they
-//! read.
+//! The streams of changes from this node, as the control thread and the first copies see them.
 //!
-//! The control thread and the replication threads share them. Steps that must not be apart, such as
-//! the begin of a log and the hold of its changesets, run under one hold of the lock. It is taken
-//! before that of any shard.
+//! Each worker sends the changes of its *share* of the shards, so a replica has one stream from
+//! each share. A request *attaches* the replica: it names the slots, and opens all these streams.
+//! If one of them ends, the replica is attached anew.
 //!
-//! The streams *rest* while all are open and their replicas have every sealed changeset. No timer
-//! checks them then.
+//! What holds for a replica as a whole is under one lock, which no write passes. Each share has a
+//! lock of its own, which is taken after that one, and before that of any shard.
 //!
-//! - `logs`: begins, seals and ends the logs, and bounds the backlog
-//! - `messages`: opens streams, builds their messages, and handles the responses
+//! - `attachments`: opens and closes the streams of a replica
 //! - `copies`: continues a first copy with the log
+//! - `logs`: begins and ends the logs
+//! - `share`: the streams of one share, and the turns in which its worker serves them
+//! - `backlog`: seals the logs of a share, and releases and bounds their changesets
 
+mod attachments;
+mod backlog;
 mod copies;
 mod logs;
-mod messages;
+pub(super) mod share;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use tokio::sync::futures::Notified;
 use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 
-pub use self::logs::UnsealedShards;
-use crate::replication::lag::SealHistory;
-use crate::replication::stream::{Reach, Stream};
-use larder_base::lock::OuterMutex;
+pub(crate) use self::attachments::Reach;
+pub(crate) use self::backlog::LeftShards;
+use self::share::Share;
+use crate::replication::stream::{Stream, StreamSlots};
+use crate::task_yield::LOCK_WAIT;
+use larder_base::limits::SENDERS_MAX;
+use larder_base::lock::{MutexGuard, OuterMutex};
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
-use larder_store::shard_set::ShardSet;
 
 /// A replica that makes progress may lag by this many times the time that one without progress has.
 const LAG_PER_STALL: u32 = 4;
@@ -41,9 +47,24 @@ const SILENCES_PER_STALL: u32 = 4;
 pub struct ReplicaStreams {
     hub: Arc<Hub>,
     state: OuterMutex<StreamsState>,
-    /// False while the streams rest. It changes under the lock.
+    shares: Box<[LockedShare]>,
+    totals: Arc<Totals>,
+}
+
+/// Aligned, so that no two workers share a cache line.
+#[repr(align(128))]
+struct LockedShare(OuterMutex<Share>);
+
+/// What the shares have in common.
+#[derive(Default)]
+struct Totals {
+    /// Whether any slot is logged.
+    has_logs: AtomicBool,
+    backlog_bytes: AtomicUsize,
+    /// The number of shares that do not rest. It changes under the lock of `is_active`.
+    active_shares: AtomicUsize,
     is_active: watch::Sender<bool>,
-    /// Notified when a replica has applied changesets.
+    /// See [`ReplicaStreams::progress`].
     progress: Notify,
 }
 
@@ -56,27 +77,38 @@ pub(crate) struct CopyWork {
     pub(crate) is_running: bool,
 }
 
+#[derive(Default)]
 struct StreamsState {
     copy_work: CopyWork,
-    streams: BTreeMap<NodeId, (Stream, Arc<Notify>)>,
+    replicas: BTreeMap<NodeId, Replica>,
     /// Numbers of the first copies in progress, by replica.
     copies: BTreeMap<NodeId, u64>,
     /// First copies that the log continues already, by replica.
     joining: BTreeMap<NodeId, SlotSet>,
     /// A node receives one first copy at a time from this one.
     copy_turns: BTreeMap<NodeId, Arc<AsyncMutex<()>>>,
-    /// For each shard, the bytes of its backlog.
-    backlog: Vec<usize>,
-    /// Shards with sealed changesets, as bits.
-    unreleased: ShardSet,
-    /// For each shard, the number of the first changeset that is not sealed.
-    sealed: Vec<u64>,
-    history: SealHistory,
     logged: SlotSet,
     /// Slots for which replies wait for replicas, perhaps for lost ones.
     awaited: SlotSet,
-    /// Number of the latest stream or first copy.
+    /// Number of the latest attachment or first copy.
     last_number: u64,
+}
+
+/// A process to which each share has a stream.
+struct Replica {
+    process: NodeProcess,
+    /// Slots of which it has a complete copy.
+    slots: SlotSet,
+    /// Slots for which replies wait for it. It keeps its copies of them, also without further
+    /// changes.
+    counted: SlotSet,
+    /// Number of the attachment that is being requested; 0 if that request is outdated.
+    opening: u64,
+    reach: Reach,
+    /// It has made no progress for so long that it may be suspended.
+    is_silent: bool,
+    /// Notified when one of its streams closes.
+    closed: Arc<Notify>,
 }
 
 impl StreamsState {
@@ -84,34 +116,86 @@ impl StreamsState {
         self.last_number += 1;
         self.last_number
     }
+
+    fn replica(&mut self, process: NodeProcess) -> Option<&mut Replica> {
+        self.replicas
+            .get_mut(&process.id)
+            .filter(|replica| replica.process == process)
+    }
 }
 
 impl ReplicaStreams {
-    /// Creates the state of a node without replicas.
+    /// Creates the state of a node without replicas, and divides the shards among its workers.
     pub fn new(hub: Arc<Hub>) -> Self {
-        let state = StreamsState {
-            copy_work: CopyWork::default(),
-            streams: BTreeMap::new(),
-            copies: BTreeMap::new(),
-            joining: BTreeMap::new(),
-            copy_turns: BTreeMap::new(),
-            backlog: vec![0; hub.keyspace.shards()],
-            unreleased: ShardSet::EMPTY,
-            sealed: vec![0; hub.keyspace.shards()],
-            history: SealHistory::default(),
-            logged: SlotSet::default(),
-            awaited: SlotSet::default(),
-            last_number: 0,
-        };
+        let workers = hub.stats.workers.len();
+        let count = workers.min(hub.keyspace.shards()).clamp(1, SENDERS_MAX);
+        hub.keyspace.log_signals.set_readers(count);
+
+        let totals = Arc::default();
+        let shares = (0..count)
+            .map(|number| Share::new(Arc::clone(&hub), Arc::clone(&totals), number))
+            .map(|share| LockedShare(OuterMutex::new(share)))
+            .collect();
         Self {
             hub,
-            state: OuterMutex::new(state),
-            is_active: watch::Sender::new(false),
-            progress: Notify::new(),
+            state: OuterMutex::default(),
+            shares,
+            totals,
         }
     }
 
-    /// A number that is higher than those of all earlier streams, first copies and checkpoints.
+    /// Number of shares. The first workers have one each.
+    pub(crate) fn share_count(&self) -> usize {
+        self.shares.len()
+    }
+
+    /// Locks a share for its worker, which must not wait while another thread waits for a shard.
+    pub(crate) fn try_lock_share(&self, number: usize) -> Option<MutexGuard<'_, Share>> {
+        self.shares[number].0.try_lock_for(LOCK_WAIT)
+    }
+
+    /// Locks the shares one after another.
+    fn each_share(&self) -> impl Iterator<Item = MutexGuard<'_, Share>> {
+        self.shares.iter().map(|share| share.0.lock())
+    }
+
+    /// Locks the share that has a shard.
+    fn share_of(&self, shard: usize) -> MutexGuard<'_, Share> {
+        let number = self.hub.keyspace.log_signals.reader_of(shard);
+        self.shares[number].0.lock()
+    }
+
+    /// Changes each stream to a replica.
+    fn change_streams(&self, replica: &Replica, mut change: impl FnMut(&mut Stream)) {
+        for mut share in self.each_share() {
+            share.change_stream(replica.process.id, &mut change);
+        }
+    }
+
+    /// Whether something holds for all streams to a replica.
+    fn all_streams(&self, replica: &Replica, holds: impl Fn(&Stream) -> bool) -> bool {
+        self.each_share()
+            .all(|share| share.stream(replica.process.id).is_some_and(&holds))
+    }
+
+    /// The slots of a replica, in the form that its streams need.
+    fn stream_slots(&self, replica: &Replica) -> StreamSlots {
+        let shard_map = self.hub.keyspace.shard_map();
+        StreamSlots::new(shard_map, &replica.slots, &replica.counted)
+    }
+
+    /// Gives the streams to a replica its present slots.
+    fn publish_slots(&self, replica: &Replica) {
+        let slots = self.stream_slots(replica);
+        self.change_streams(replica, |stream| stream.set_slots(slots.clone()));
+    }
+
+    /// Runs `with` on a replica; `None` if this node has no streams to that process.
+    fn with_replica<R>(&self, to: NodeProcess, with: impl FnOnce(&mut Replica) -> R) -> Option<R> {
+        self.state.lock().replica(to).map(with)
+    }
+
+    /// A number that is higher than those of all earlier attachments, first copies and checkpoints.
     pub fn next_number(&self) -> u64 {
         self.state.lock().next_number()
     }
@@ -124,229 +208,155 @@ impl ReplicaStreams {
         self.state.lock().copy_work = work;
     }
 
-    /// Follows whether the streams are active; false while they rest.
+    /// Follows whether the streams are active; false while all shares [rest](share).
     pub fn subscribe_to_activity(&self) -> watch::Receiver<bool> {
-        self.is_active.subscribe()
+        self.totals.is_active.subscribe()
     }
 
-    /// Begins or ends the rest of the streams.
-    fn update_activity(&self, state: &mut StreamsState) {
-        let is_active = !state.unreleased.is_empty()
-            || self.hub.replication.is_lagging()
-            || state.streams.values().any(|(stream, _)| !stream.is_whole());
-        if is_active == *self.is_active.borrow() {
-            return;
-        }
-        // The time of a rest is no stall of a replica.
-        if is_active {
-            let now = self.hub.run_time();
-            for (stream, _) in state.streams.values_mut() {
-                stream.progress_at = now;
-            }
-        }
-        self.is_active.send_replace(is_active);
-    }
-
-    /// Ends the streams to all other processes than these, and returns those that have no stream
+    /// Ends the streams to all other processes than these, and returns those that have no streams
     /// yet.
-    pub fn set_replicas(&self, replicas: &[NodeProcess]) -> Vec<NodeProcess> {
+    pub fn set_replicas(&self, processes: &[NodeProcess]) -> Vec<NodeProcess> {
         let mut state = self.state.lock();
-        let now = self.hub.run_time();
-        let before = state.streams.len();
-        state.streams.retain(|id, (stream, wake)| {
-            let is_current = replicas.contains(&NodeProcess {
-                id: *id,
-                incarnation: stream.incarnation,
-            });
-            if !is_current {
-                // The next process of this node must not inherit the progress. The task of the
-                // stream is woken so that it ends.
-                self.hub.replication.forget(*id);
-                wake.notify_one();
+        let is_former = |_: &NodeId, replica: &mut Replica| !processes.contains(&replica.process);
+        let former: Vec<(NodeId, Replica)> = state.replicas.extract_if(.., is_former).collect();
+        for (id, replica) in &former {
+            for mut share in self.each_share() {
+                share.remove_stream(*id);
             }
-            is_current
-        });
-        if state.streams.len() < before {
+            // The next process of this node must not inherit the progress. No share can report any
+            // now.
+            self.hub.replication.forget(*id);
+            // The task that attaches the replica ends.
+            replica.closed.notify_one();
+        }
+        if !former.is_empty() {
             self.end_unused_logs(&mut state);
         }
-        let is_new = |replica: &&NodeProcess| !state.streams.contains_key(&replica.id);
-        let added: Vec<NodeProcess> = replicas.iter().filter(is_new).copied().collect();
-        for &NodeProcess { id, incarnation } in &added {
-            let stream = Stream::new(incarnation, self.hub.keyspace.shards(), now);
-            state.streams.insert(id, (stream, Arc::default()));
+
+        let is_new = |process: &&NodeProcess| !state.replicas.contains_key(&process.id);
+        let added: Vec<NodeProcess> = processes.iter().filter(is_new).copied().collect();
+        for &process in &added {
+            let replica = Replica {
+                process,
+                slots: SlotSet::default(),
+                counted: SlotSet::default(),
+                opening: 0,
+                reach: Reach::Connected,
+                is_silent: false,
+                closed: Arc::default(),
+            };
+            for mut share in self.each_share() {
+                share.add_stream(process.id, Arc::clone(&replica.closed));
+            }
+            state.replicas.insert(process.id, replica);
         }
-        self.update_activity(&mut state);
         added
-    }
-
-    /// Runs `with` on the stream to a process, and reports the changesets that it has applied.
-    /// `None` without a stream.
-    fn with_stream<R>(
-        &self,
-        to: NodeProcess,
-        with: impl FnOnce((&mut Stream, &[u64], &Notify)) -> R,
-    ) -> Option<R> {
-        self.with_locked_stream(&mut self.state.lock(), to, with)
-    }
-
-    /// As [`Self::with_stream`], for the holder of the lock.
-    fn with_locked_stream<R>(
-        &self,
-        state: &mut StreamsState,
-        to: NodeProcess,
-        with: impl FnOnce((&mut Stream, &[u64], &Notify)) -> R,
-    ) -> Option<R> {
-        let StreamsState {
-            streams, sealed, ..
-        } = &mut *state;
-        let (stream, wake) = streams
-            .get_mut(&to.id)
-            .filter(|(stream, _)| stream.incarnation == to.incarnation)?;
-        let result = with((stream, sealed, wake));
-        // Progress is reported under the lock, so a late report cannot follow the `forget` of its
-        // node.
-        let applied = stream.take_applied();
-        if !applied.is_empty() {
-            self.progress.notify_waiters();
-        }
-        for (shard, changeset) in applied {
-            self.hub.replication.record_applied(to.id, shard, changeset);
-        }
-        self.update_activity(state);
-        Some(result)
     }
 
     /// Completes when a replica has applied further changesets since this call.
     pub fn progress(&self) -> Notified<'_> {
-        self.progress.notified()
+        let progress = self.totals.progress.notified();
+        for mut share in self.each_share() {
+            share.report_next_progress();
+        }
+        progress
     }
 
-    /// Waits until no changes are on their way to a replica for which replies wait.
-    pub(crate) async fn wait_for_responses(&self) {
-        loop {
-            let progress = self.progress();
-            let is_awaited =
-                |stream: &Stream| stream.has_changes_in_flight() && !stream.counted.is_empty();
-            if !self
-                .state
-                .lock()
-                .streams
-                .values()
-                .any(|(stream, _)| is_awaited(stream))
-            {
-                return;
-            }
-            progress.await;
+    /// Sends the changes that gather in the logs at once.
+    pub(crate) fn flush(&self) {
+        for shard in 0..self.hub.keyspace.shards() {
+            self.hub.keyspace.log_signals.hurry(shard);
         }
     }
 
     /// The processes to which this node has streams.
     pub fn replicas(&self) -> Vec<NodeProcess> {
-        self.state
-            .lock()
-            .streams
-            .iter()
-            .map(|(id, (stream, _))| NodeProcess {
-                id: *id,
-                incarnation: stream.incarnation,
-            })
-            .collect()
+        let replicas = &self.state.lock().replicas;
+        replicas.values().map(|replica| replica.process).collect()
     }
 
     /// Whether a node knows that it needs no copy of this node's slots.
     pub(crate) fn is_idle(&self, to: NodeProcess) -> bool {
-        let is_idle = |stream: &Stream| {
-            stream.is_open && stream.slots.is_empty() && stream.counted.is_empty()
-        };
-        let is_copying = self.state.lock().copies.contains_key(&to.id);
-        self.with_stream(to, |(stream, ..)| is_idle(stream) && !is_copying)
-            .unwrap_or(true)
+        let mut state = self.state.lock();
+        let is_copying = state.copies.contains_key(&to.id);
+        state.replica(to).is_none_or(|replica| {
+            !is_copying
+                && replica.slots.is_empty()
+                && replica.counted.is_empty()
+                && self.all_streams(replica, |stream| stream.is_open)
+        })
     }
 
     /// Slots of which a replica has a copy that follows the changes.
     pub fn slots(&self, to: NodeProcess) -> SlotSet {
-        self.with_stream(to, |(stream, ..)| stream.slots.clone())
+        self.with_replica(to, |replica| replica.slots.clone())
             .unwrap_or_default()
     }
 
     /// Slots for which replies wait for a replica.
     pub(crate) fn counted_slots(&self, to: NodeProcess) -> SlotSet {
-        self.with_stream(to, |(stream, ..)| stream.counted.clone())
+        self.with_replica(to, |replica| replica.counted.clone())
             .unwrap_or_default()
     }
 
-    /// Sets the slots for which replies wait for a replica. Call it after each change of them, and
-    /// of its copies.
+    /// Sets the slots for which replies wait for a replica.
     pub(crate) fn set_counted(&self, to: NodeProcess, counted: &SlotSet) {
-        let shard_map = self.hub.keyspace.shard_map();
-        self.with_stream(to, |(stream, _, wake)| {
-            stream.set_counted(counted, |slot| shard_map.shard_of(slot));
-            let earlier = std::mem::replace(&mut stream.counted, counted.clone());
-            if !earlier.is_subset(&counted.union(&stream.slots)) {
-                // The next stream tells the replica that it can drop its copy.
-                stream.close();
-                wake.notify_one();
+        self.with_replica(to, |replica| {
+            if replica.counted == *counted {
+                return;
+            }
+            let earlier = std::mem::replace(&mut replica.counted, counted.clone());
+            self.publish_slots(replica);
+            if !earlier.is_subset(&counted.union(&replica.slots)) {
+                // The next attachment tells the replica that it can drop its copy.
+                self.close_streams(replica);
             }
         });
     }
 
-    /// Removes slots from the stream to a replica, which then drops its copies.
+    /// Removes slots from the streams to a replica, which then drops its copies.
     pub fn remove_slots(&self, to: NodeProcess, removed: &SlotSet) {
-        let is_changed = self.with_stream(to, |(stream, _, wake)| {
-            let is_changed = stream.slots.intersects(removed);
-            if is_changed {
-                // Only the request that opens a stream names its slots, so the replica learns of
-                // this from the next one.
-                stream.remove_slots(&self.hub.keyspace, removed);
-                stream.close();
-                wake.notify_one();
-            }
-            is_changed
-        });
-        if is_changed == Some(true) {
-            self.end_unused_logs(&mut self.state.lock());
+        let mut state = self.state.lock();
+        if let Some(replica) = state.replica(to)
+            && replica.slots.intersects(removed)
+        {
+            // Only an attachment names the slots, so the replica learns of this from the next one.
+            self.close_streams(replica);
+            replica.slots = replica.slots.without(removed);
+            self.publish_slots(replica);
+            self.end_unused_logs(&mut state);
         }
     }
 
     /// Whether a replica has made no progress for this long although there are changes, cannot be
     /// reached, or lags by `LAG_PER_STALL` times as long.
     pub(crate) fn is_stalled(&self, to: NodeProcess, limit: Duration) -> bool {
-        let is_stalled = self.with_stream(to, |(stream, sealed, _)| {
-            let now = self.hub.run_time();
-            let is_awaited = *self.is_active.borrow() && stream.awaits_replica();
-            // A replica that has everything cannot make progress, and must not count as stalled for
-            // that.
-            if !is_awaited {
-                stream.progress_at = now;
+        let is_stalled = self.with_replica(to, |replica| {
+            let mut silence = Duration::ZERO;
+            let mut lag = Duration::ZERO;
+            for mut share in self.each_share() {
+                if let Some(delay) = share.delay_of(to.id) {
+                    silence = silence.max(delay.silence);
+                    lag = lag.max(delay.lag);
+                }
             }
 
-            let idle = now.since(stream.progress_at);
-            stream.is_silent = idle > limit / SILENCES_PER_STALL;
-            let lags = stream.lag(sealed, now) > LAG_PER_STALL * limit;
-            is_awaited && lags || idle > limit || stream.reach == Reach::Gone
+            replica.is_silent = silence > limit / SILENCES_PER_STALL;
+            silence > limit || lag > LAG_PER_STALL * limit || replica.reach == Reach::Gone
         });
         is_stalled.unwrap_or(true)
     }
 
-    /// Whether a replica is silent, or one of its responses has taken longer than this since the
-    /// last call.
+    /// Whether a replica is silent, or one of its acknowledgements has taken longer than this since
+    /// the last call.
     pub(crate) fn has_been_slow(&self, to: NodeProcess, limit: Duration) -> bool {
-        self.with_stream(to, |(stream, ..)| {
-            std::mem::take(&mut stream.longest_wait) > limit || stream.is_silent
-        })
-        .unwrap_or(false)
-    }
-
-    /// Whether the port of a replica refuses connections, or it has no stream.
-    pub(crate) fn is_gone(&self, to: NodeProcess) -> bool {
-        self.with_stream(to, |(stream, ..)| stream.reach == Reach::Gone)
-            .unwrap_or(true)
-    }
-
-    /// Records why the stream to a replica has not opened.
-    pub(crate) fn set_reach(&self, to: NodeProcess, reach: Reach) {
-        self.with_stream(to, |(stream, ..)| stream.reach = stream.reach.max(reach));
-        self.publish_unresponsive();
+        let has_been_slow = self.with_replica(to, |replica| {
+            let waits = self
+                .each_share()
+                .map(|mut share| share.take_longest_wait(to.id));
+            waits.max() > Some(limit) || replica.is_silent
+        });
+        has_been_slow.unwrap_or(false)
     }
 
     /// Makes writes wait before they run, in the slots whose replies would wait for a replica that
@@ -354,9 +364,9 @@ impl ReplicaStreams {
     pub(crate) fn publish_unresponsive(&self) {
         let state = self.state.lock();
         let mut slots = SlotSet::default();
-        for (stream, _) in state.streams.values() {
-            if stream.is_silent || stream.reach != Reach::Connected {
-                slots = slots.union(&stream.counted);
+        for replica in state.replicas.values() {
+            if replica.is_silent || replica.reach != Reach::Connected {
+                slots = slots.union(&replica.counted);
             }
         }
         self.hub.replication.set_unresponsive(&slots);
@@ -364,34 +374,29 @@ impl ReplicaStreams {
 
     /// Age of the oldest change that a replica has not applied.
     pub(crate) fn lag(&self) -> Duration {
-        let StreamsState {
-            streams, sealed, ..
-        } = &mut *self.state.lock();
-        let now = self.hub.run_time();
-        streams
-            .values_mut()
-            .map(|(stream, _)| stream.lag(sealed, now))
-            .max()
-            .unwrap_or_default()
+        let lags = self.each_share().map(|mut share| share.lag());
+        lags.max().unwrap_or_default()
     }
 
     /// Whether all replicas for which replies in these slots wait have the slots, and have applied
     /// these changesets.
     pub(crate) fn counted_have_applied(&self, slots: &SlotSet, changesets: &[u64]) -> bool {
-        self.state.lock().streams.values().all(|(stream, _)| {
-            let counted = stream.counted.intersection(slots);
+        self.state.lock().replicas.values().all(|replica| {
+            let counted = replica.counted.intersection(slots);
             counted.is_empty()
-                || counted.is_subset(&stream.slots)
-                    && stream.is_open
-                    && stream.has_applied(changesets)
+                || counted.is_subset(&replica.slots) && self.is_applied_by(replica, changesets)
         })
     }
 
     /// Whether a replica has applied these changesets, one for each shard.
     pub(crate) fn has_applied(&self, to: NodeProcess, changesets: &[u64]) -> bool {
-        self.with_stream(to, |(stream, ..)| {
-            stream.is_open && stream.has_applied(changesets)
+        self.with_replica(to, |replica| self.is_applied_by(replica, changesets))
+            .unwrap_or(false)
+    }
+
+    fn is_applied_by(&self, replica: &Replica, changesets: &[u64]) -> bool {
+        self.all_streams(replica, |stream| {
+            stream.is_open && stream.has_applied(0..changesets.len(), changesets)
         })
-        .unwrap_or(false)
     }
 }

@@ -667,7 +667,28 @@ fn changes_of_other_slots_are_not_logged() {
             .collect::<Vec<_>>(),
         [local_slot(&primary, slots[0])]
     );
-    assert_eq!(primary.take_logged_shards(), ShardSet::of(0));
+    assert_eq!(
+        primary.log_signals.of_reader(0).take_changed(),
+        ShardSet::of(0)
+    );
+}
+
+#[test]
+fn reads_are_logged_late_and_wake_no_reader() {
+    let primary = keyspace(0, Policy::AllkeysLru, 1);
+    let slot = local_slot(&primary, slot_of(b"read"));
+    let key = primary.shard_map().key(b"read");
+    set(&primary, b"read", b"value", ExpiryUpdate::Clear, START_MS);
+    primary.lock(0).log_slots(&[slot]);
+
+    primary.lock(0).db(0).read(&key, START_MS, |_| ());
+    assert!(!primary.log_signals.of_reader(0).has_changes());
+    assert_eq!(primary.lock(0).seal(), None);
+
+    primary.lock(0).log_accesses();
+    assert!(primary.log_signals.of_reader(0).has_changes());
+    let changeset = primary.lock(0).seal().expect("the read");
+    assert_eq!(changes(&changeset).len(), 1);
 }
 
 #[test]
