@@ -1,6 +1,7 @@
 """Two ways to survive the failure of a server, each behind HAProxy: three nodes of Larder, and Redis with Sentinel.
 
 Both have their servers on free ports of loopback or of three machines, and declare a server dead after the same time.
+Clients with cluster support get Redis Cluster as their control.
 """
 import contextlib
 import csv
@@ -39,6 +40,21 @@ def eventually(condition):
 def wait_until(what, condition):
     if not eventually(condition):
         raise TimeoutError(f"waited in vain until {what}")
+
+
+@contextlib.contextmanager
+def redis_cluster(*flags):
+    """Three primaries with a replica each. The primaries are the first of the six servers."""
+    with contextlib.ExitStack() as stack:
+        flags = ["--bind", "127.0.0.1", "--cluster-enabled", "yes", "--repl-diskless-sync-delay", 0, *flags]
+        nodes = []
+        for _ in range(6):
+            folder = stack.enter_context(tempfile.TemporaryDirectory())
+            nodes.append(stack.enter_context(Server("redis-server", *flags, "--dir", folder, "--cluster-port", reserve_port())))
+        create = ["redis-cli", "--cluster", "create", *(node.address() for node in nodes), "--cluster-replicas", "1", "--cluster-yes"]
+        subprocess.run(create, stdout=subprocess.DEVNULL, check=True)
+        wait_until("the cluster is whole", lambda: all(b"cluster_state:ok" in node.connect().call("CLUSTER", "INFO") for node in nodes))
+        yield nodes
 
 
 class Deployment(contextlib.ExitStack):

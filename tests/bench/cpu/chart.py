@@ -5,7 +5,7 @@ from svg import document, line, text
 
 WIDTH = 920
 MARGIN, LEFT, TOP = 20, 320, 104
-ROW_STEP, BAR_HEIGHT, NOTE_STEP = 24, 14, 18
+ROW_STEP, BAR_HEIGHT = 24, 14
 # Room for the number before a bar, and between the columns.
 NUMBER_WIDTH, GAP = 36, 14
 # A difference of at most this counts as a tie.
@@ -25,7 +25,7 @@ def kind_of(ratio):
 
 def draw(report):
     results = list(report["workloads"].values())
-    peers = list(dict.fromkeys(peer for result in results for peer in result["ratios"]))
+    peers = list(results[0]["ratios"])
     highest = max(1, *(ratio for result in results for ratio in result["ratios"].values()))
     column_step = (WIDTH - LEFT) / len(peers)
     unit = (column_step - NUMBER_WIDTH - GAP) / highest
@@ -36,8 +36,6 @@ def draw(report):
         text(MARGIN, 48, "Shorter is better. The dashed line is the peer. Values have 100 bytes unless the row names others."),
         text(LEFT - GAP, TOP - 22, "Larder", "end", "title"),
         text(MARGIN, bottom + 30, method),
-        text(MARGIN, bottom + 30 + NOTE_STEP, "Gateway: all processes of three nodes, beside nutcracker with three servers. No side has replicas."),
-        text(MARGIN, bottom + 30 + 2 * NOTE_STEP, "With replicas, as by default, a Larder cluster takes several times the CPU time of Redis Cluster with replicas."),
     ]
     for at, (kind, words) in enumerate(LEGEND.items()):
         x = MARGIN + 160 * at
@@ -47,12 +45,9 @@ def draw(report):
         parts += [line(MARGIN, y - 16, WIDTH - GAP, y - 16), text(MARGIN, y, result["title"])]
         parts.append(text(LEFT - GAP, y, f"{result['microseconds']['Larder']:.1f} µs", "end"))
         for column, peer in enumerate(peers):
-            x, ratio = LEFT + column * column_step + NUMBER_WIDTH, result["ratios"].get(peer)
-            if ratio is None:
-                parts.append(text(x - 5, y, "–", "end"))
-                continue
+            x, ratio = LEFT + column * column_step + NUMBER_WIDTH, result["ratios"][peer]
             parts += [text(x - 5, y, f"{ratio:.2f}", "end"), bar(x, y, ratio * unit, kind_of(ratio))]
     for column, peer in enumerate(peers):
         x = LEFT + column * column_step + NUMBER_WIDTH
         parts += [text(x - 30, TOP - 22, escape(peer), kind="title"), line(x + unit, TOP - 16, x + unit, bottom - 16, "limit")]
-    return document(WIDTH, bottom + 46 + 2 * NOTE_STEP, parts)
+    return document(WIDTH, bottom + 46, parts)

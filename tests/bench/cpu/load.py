@@ -38,8 +38,6 @@ class Data:
     # The name of a corpus, whose `values` are written in turn instead of filler.
     corpus: str = ""
     values: tuple = ()
-    # Three servers share the keys, and the clients use one address.
-    is_sharded: bool = False
 
 
 @dataclasses.dataclass(frozen=True)

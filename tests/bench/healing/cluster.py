@@ -6,8 +6,8 @@ import subprocess
 import time
 
 from harness import MB, encode, reserve_port
-from load import SLOTS, Load, slot_owners
 from measurement import ABSENCE_SECONDS, LoggedServer, Result, cpu_seconds, fields, ticks
+from traffic import SLOTS, Load, slot_owners
 
 NODES = 3
 # It ends the wait for a start that will never be complete.

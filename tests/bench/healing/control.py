@@ -3,8 +3,8 @@ import contextlib
 import signal
 import time
 
-from load import SLOTS, Load
 from measurement import ABSENCE_SECONDS, LoggedServer, Result, cpu_seconds, fields, ticks
+from traffic import SLOTS, Load
 
 FLAGS = ["--bind", "127.0.0.1", "--maxmemory-policy", "allkeys-lru", "--repl-diskless-sync-delay", 0]
 

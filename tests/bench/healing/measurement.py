@@ -60,7 +60,7 @@ class Result:
     diverged_slots: int = 0
     # How far an event got that has reached the time limit.
     unfinished: str = ""
-    # Both are reports of load.go.
+    # Both are reports of traffic/main.go.
     clients: object = None
     comparison: object = None
 

@@ -1,4 +1,4 @@
-// The clients of the healing benchmark. Clients in Python would take much CPU time from the nodes.
+// The clients of the benchmarks of full clusters. Clients in Python would take much CPU time from the nodes.
 //
 // It reads orders from its input, and answers each with a report. Both are lines of JSON.
 package main
@@ -47,13 +47,16 @@ var (
 
 type order struct {
 	Verb string
-	// For a fill, the owner of each slot. Otherwise the servers to use.
+	// For a fill and for a steady load, the owner of each slot. Otherwise the servers to use.
 	Addresses []string
 	// The numbers of the keys.
 	From, To, Step int
+	Shape          shape
 }
 
 type report struct {
+	Requests int     `json:"requests"`
+	Misses   int     `json:"misses"`
 	Errors   int     `json:"errors"`
 	Wrong    int     `json:"wrong"`
 	Example  string  `json:"example"`
@@ -152,10 +155,13 @@ func (c *client) exchange() (replies []string, err error) {
 			return nil, err
 		}
 		c.input = bufio.NewReaderSize(c.socket, 1<<16)
-		fmt.Fprintf(c.socket, "SELECT %s\r\n", *database)
-		if reply, err := c.readReply(); reply != "+OK" {
-			c.close()
-			return nil, fmt.Errorf("SELECT has failed: %s %v", reply, err)
+		// nutcracker knows no SELECT.
+		if *database != "0" {
+			fmt.Fprintf(c.socket, "SELECT %s\r\n", *database)
+			if reply, err := c.readReply(); reply != "+OK" {
+				c.close()
+				return nil, fmt.Errorf("SELECT has failed: %s %v", reply, err)
+			}
 		}
 	}
 
@@ -187,16 +193,24 @@ func firstError(replies []string) error {
 	return nil
 }
 
-// fill writes each key straight to its owner.
-func fill(o order) {
-	keysByOwner := map[string][]int{}
+// withoutOOM drops the refusals of a full Redis, which has one now and then although it may evict.
+func withoutOOM(replies []string) []string {
+	return slices.DeleteFunc(replies, func(reply string) bool { return strings.HasPrefix(reply, "-OOM") })
+}
+
+func (o order) keysByOwner() map[string][]int {
+	keys := map[string][]int{}
 	for key := o.From; key < o.To; key++ {
 		address := o.Addresses[slot(key)]
-		keysByOwner[address] = append(keysByOwner[address], key)
+		keys[address] = append(keys[address], key)
 	}
+	return keys
+}
 
+// fill writes each key straight to its owner.
+func fill(o order) {
 	var running sync.WaitGroup
-	for address, keys := range keysByOwner {
+	for address, keys := range o.keysByOwner() {
 		running.Add(1)
 		go func(owner client, keys []int) {
 			defer running.Done()
@@ -207,14 +221,60 @@ func fill(o order) {
 				}
 				replies, err := owner.exchange()
 				must(err)
-				// A full Redis refuses a write now and then, although it may evict.
-				must(firstError(slices.DeleteFunc(replies, func(reply string) bool {
-					return strings.HasPrefix(reply, "-OOM")
-				})))
+				must(firstError(withoutOOM(replies)))
 			}
 		}(client{address: address}, keys)
 	}
 	running.Wait()
+}
+
+// A tally collects the outcomes of all callers for the next report.
+type tally struct {
+	lock   sync.Mutex
+	waits  []float64
+	counts report
+}
+
+// A read is a key with the reply to its GET or HGET.
+type read struct {
+	key   int
+	reply string
+}
+
+// record counts one pipeline.
+func (t *tally) record(requests int, wait time.Duration, reads []read, err error) {
+	t.lock.Lock()
+	defer t.lock.Unlock()
+	t.counts.Requests += requests
+	t.waits = append(t.waits, wait.Seconds()*1000)
+	if err != nil {
+		t.counts.Errors++
+		t.counts.Example = err.Error()
+		return
+	}
+
+	for _, r := range reads {
+		if r.reply == "$-1" {
+			t.counts.Misses++
+		} else if !isValueOf(r.key, r.reply) {
+			t.counts.Wrong++
+			t.counts.Example = name(r.key) + " is " + r.reply
+		}
+	}
+}
+
+// takeReport covers the requests since the last report.
+func (t *tally) takeReport() report {
+	t.lock.Lock()
+	result, waits := t.counts, t.waits
+	t.counts, t.waits = report{}, nil
+	t.lock.Unlock()
+
+	if count := len(waits); count > 0 {
+		slices.Sort(waits)
+		result.P99, result.Longest = waits[count*99/100], waits[count-1]
+	}
+	return result
 }
 
 // The traffic has 80 % reads, 10 % overwrites and 10 % new keys.
@@ -222,12 +282,11 @@ type traffic struct {
 	// Each request holds it for reading, so a change of the route waits for those in flight.
 	routeLock sync.RWMutex
 	route     order
+	tally     *tally
 
 	lock    sync.Mutex
 	newKeys int
 	written []int
-	waits   []float64
-	tally   report
 }
 
 func (t *traffic) run(caller int) {
@@ -266,30 +325,11 @@ func (t *traffic) request(c *client) {
 	replies, err := c.exchange()
 	wait := time.Since(began)
 
-	t.lock.Lock()
-	defer t.lock.Unlock()
-	t.waits = append(t.waits, wait.Seconds()*1000)
-	if err = errors.Join(err, firstError(replies)); err != nil {
-		t.tally.Errors++
-		t.tally.Example = err.Error()
-	} else if isRead && replies[0] != "$-1" && !isValueOf(key, replies[0]) {
-		t.tally.Wrong++
-		t.tally.Example = name(key) + " is " + replies[0]
+	var reads []read
+	if isRead && err == nil {
+		reads = []read{{key, replies[0]}}
 	}
-}
-
-// takeReport covers the requests since the last report.
-func (t *traffic) takeReport() report {
-	t.lock.Lock()
-	result, waits := t.tally, t.waits
-	t.tally, t.waits = report{}, nil
-	t.lock.Unlock()
-
-	if count := len(waits); count > 0 {
-		slices.Sort(waits)
-		result.P99, result.Longest = waits[count*99/100], waits[count-1]
-	}
-	return result
+	t.tally.record(1, wait, reads, errors.Join(err, firstError(replies)))
 }
 
 // areEqual compares two pairs of replies, each with a value and its expiry time.
@@ -357,10 +397,15 @@ func main() {
 	must(err)
 	values = strings.Split(string(text), "\n")
 
-	var t traffic
-	for caller := 0; caller < callers; caller++ {
-		go t.run(caller)
-	}
+	var outcomes tally
+	t := traffic{tally: &outcomes}
+	s := steady{tally: &outcomes}
+	// The timers of these callers would disturb the pace of a steady load.
+	startCallers := sync.OnceFunc(func() {
+		for caller := 0; caller < callers; caller++ {
+			go t.run(caller)
+		}
+	})
 	for orders := json.NewDecoder(os.Stdin); orders.More(); {
 		var o order
 		var result report
@@ -372,8 +417,13 @@ func main() {
 			t.routeLock.Lock()
 			t.route = o
 			t.routeLock.Unlock()
+			startCallers()
+		case "start":
+			s.start(o)
+		case "stop":
+			s.stop()
 		case "report":
-			result = t.takeReport()
+			result = outcomes.takeReport()
 		case "compare":
 			result = t.compare(o)
 		default:

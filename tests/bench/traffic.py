@@ -1,4 +1,4 @@
-"""Builds and steers the clients in load.go."""
+"""Builds and steers the clients in the folder traffic."""
 import json
 import pathlib
 import subprocess
@@ -14,7 +14,8 @@ BASELINE_SECONDS = 3
 
 
 def build(options):
-    subprocess.run(["go", "build", "-buildvcs=false", "-o", options.folder / "load", "load.go"], cwd=pathlib.Path(__file__).parent, check=True)
+    sources = sorted(pathlib.Path(__file__).with_suffix("").glob("*.go"))
+    subprocess.run(["go", "build", "-buildvcs=false", "-o", options.folder / "load", *sources], check=True)
     (options.folder / "values").write_bytes(b"\n".join(real_values.first_values(options.corpora, "flights-json")))
 
 
@@ -24,12 +25,16 @@ def slot_owners(node):
     return [(host + port).decode() for first, last, (host, port, *_) in ranges for _ in range(int(first[1:]), int(last[1:]) + 1)]
 
 
+def count_keys(servers):
+    return sum(int(server.connect().call("DBSIZE")[1:]) for server in servers)
+
+
 def fill_deployment(larder, corpora, megabytes):
     """Fills the nodes of a deployment, whose maxmemory is `megabytes`."""
     options = types.SimpleNamespace(folder=larder.folder, corpora=corpora, megabytes=megabytes, database=0, hashes=False)
     build(options)
     with Load(options) as load:
-        load.fill(slot_owners(larder.servers[0]), lambda: sum(int(node.connect().call("DBSIZE")[1:]) for node in larder.servers))
+        load.fill(slot_owners(larder.servers[0]), lambda: count_keys(larder.servers))
     larder.wait_until_settled()
 
 
@@ -44,12 +49,15 @@ class Load(subprocess.Popen):
         print(json.dumps({"Verb": verb, **fields}), file=self.stdin, flush=True)
         return types.SimpleNamespace(**json.loads(self.stdout.readline()))
 
+    def write_new_keys(self, owners, count):
+        self.order("fill", Addresses=owners, From=self.filled_keys, To=self.filled_keys + count)
+        self.filled_keys += count
+
     def fill(self, owners, count_keys):
         """Writes until nearly each new key displaces an old one. The first eviction is too early, because compression still makes room."""
         keys = 0
         while True:
-            self.order("fill", Addresses=owners, From=self.filled_keys, To=self.filled_keys + self.step_keys)
-            self.filled_keys += self.step_keys
+            self.write_new_keys(owners, self.step_keys)
             earlier, keys = keys, count_keys()
             if keys - earlier < self.step_keys / 10:
                 return
