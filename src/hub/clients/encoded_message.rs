@@ -1,12 +1,13 @@
 //! A message for many clients, encoded at most once per protocol. All recipients share the frames.
 //!
 //! It is an array of bulk strings in RESP2 and a push message in RESP3, with an optional number as
-//! its last element.
+//! its last element. Messages that differ only at their start may share a long last element.
 
 use std::cell::OnceCell;
 
 use bytes::Bytes;
 
+use crate::clients::outbox::Frame;
 use larder_base::num::IntegerText;
 
 /// Maximum length of an element's header: type, 20 digits and line end.
@@ -16,6 +17,8 @@ const HEADER_MAX_BYTES: usize = 23;
 pub struct EncodedMessage<'a> {
     elements: &'a [&'a [u8]],
     number: Option<i64>,
+    /// The last element, if it is encoded apart.
+    tail: Option<Bytes>,
     resp2: OnceCell<Bytes>,
     resp3: OnceCell<Bytes>,
 }
@@ -26,6 +29,7 @@ impl<'a> EncodedMessage<'a> {
         Self {
             elements,
             number: None,
+            tail: None,
             resp2: OnceCell::new(),
             resp3: OnceCell::new(),
         }
@@ -39,14 +43,25 @@ impl<'a> EncodedMessage<'a> {
         }
     }
 
+    /// Adds the result of [`encode_bulk`] as the last element, without a copy.
+    pub(crate) fn with_tail(self, tail: Bytes) -> Self {
+        Self {
+            tail: Some(tail),
+            ..self
+        }
+    }
+
     /// The frame for protocol 2 or 3.
-    pub fn frame(&self, protocol: u8) -> Bytes {
+    pub(crate) fn frame(&self, protocol: u8) -> Frame {
         let (cell, kind) = if protocol == 3 {
             (&self.resp3, b'>')
         } else {
             (&self.resp2, b'*')
         };
-        cell.get_or_init(|| self.encode(kind)).clone()
+        Frame {
+            head: cell.get_or_init(|| self.encode(kind)).clone(),
+            tail: self.tail.clone(),
+        }
     }
 
     fn encode(&self, kind: u8) -> Bytes {
@@ -56,21 +71,33 @@ impl<'a> EncodedMessage<'a> {
             .map(|element| element.len() + HEADER_MAX_BYTES + 2)
             .sum();
         let mut out = Vec::with_capacity(length + 2 * HEADER_MAX_BYTES);
+        let has_last = self.number.is_some() || self.tail.is_some();
         write_header(
             &mut out,
             kind,
-            self.elements.len() as i64 + i64::from(self.number.is_some()),
+            self.elements.len() as i64 + i64::from(has_last),
         );
         for element in self.elements {
-            write_header(&mut out, b'$', element.len() as i64);
-            out.extend_from_slice(element);
-            out.extend_from_slice(b"\r\n");
+            write_bulk(&mut out, element);
         }
         if let Some(number) = self.number {
             write_header(&mut out, b':', number);
         }
         Bytes::from(out)
     }
+}
+
+/// One element for several messages. It is the same in both protocols.
+pub(crate) fn encode_bulk(element: &[u8]) -> Bytes {
+    let mut out = Vec::with_capacity(element.len() + HEADER_MAX_BYTES + 2);
+    write_bulk(&mut out, element);
+    Bytes::from(out)
+}
+
+fn write_bulk(out: &mut Vec<u8>, element: &[u8]) {
+    write_header(out, b'$', element.len() as i64);
+    out.extend_from_slice(element);
+    out.extend_from_slice(b"\r\n");
 }
 
 fn write_header(out: &mut Vec<u8>, kind: u8, number: i64) {
@@ -86,11 +113,11 @@ mod tests {
     #[test]
     fn a_message_has_one_frame_for_each_protocol() {
         let message = EncodedMessage::new(&[b"message", b"news", b""]);
-        let resp2 = message.frame(2);
+        let resp2 = message.frame(2).head;
         assert_eq!(&*resp2, b"*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$0\r\n\r\n");
-        assert_eq!(message.frame(3)[..], [b">", &resp2[1..]].concat());
-        assert!(message.frame(2).as_ptr() == resp2.as_ptr(), "shared");
+        assert_eq!(message.frame(3).head[..], [b">", &resp2[1..]].concat());
+        assert!(message.frame(2).head.as_ptr() == resp2.as_ptr(), "shared");
         let counted = EncodedMessage::new(&[b"x"]).with_number(-7);
-        assert_eq!(&*counted.frame(3), b">2\r\n$1\r\nx\r\n:-7\r\n");
+        assert_eq!(&*counted.frame(3).head, b">2\r\n$1\r\nx\r\n:-7\r\n");
     }
 }

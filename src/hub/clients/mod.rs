@@ -37,8 +37,8 @@ use bytes::Bytes;
 
 use crate::clients::encoded_message::EncodedMessage;
 use crate::clients::lent_values::LentValues;
-use crate::clients::outbox::Outbox;
 pub use crate::clients::outbox::{EnqueueOutcome, OutputBufferLimit};
+use crate::clients::outbox::{Frame, Outbox};
 pub use crate::clients::registry::{Clients, PauseKind};
 use crate::stats::workers::Count;
 use larder_base::clock::UnixTime;
@@ -444,22 +444,28 @@ impl Client {
 
     /// [`push_with`](Self::push_with) without the wake. On [`PushOutcome::NeedsWake`] the caller
     /// must call [`Client::wake_for_outbox`], now or later.
-    pub(crate) fn push_without_wake(
+    pub(crate) fn push_without_wake<F: Into<Frame>>(
         &self,
-        frame: impl FnOnce(u8) -> Bytes,
+        frame: impl FnOnce(u8) -> F,
         limit: OutputBufferLimit,
         now: UnixTime,
     ) -> PushOutcome {
         if self.is_killed() {
             return PushOutcome::Disconnected;
         }
-        let frame = || {
-            let frame = frame(self.protocol.load(Ordering::Relaxed));
+        let count = |part: Bytes| {
             // Others must not be evicted for the messages of a client that is exempt.
-            if frame.len() < SHARED_REPLY_MIN || self.has(flag::NO_EVICT) {
-                frame
+            if part.len() < SHARED_REPLY_MIN || self.has(flag::NO_EVICT) {
+                part
             } else {
-                self.messages.lend_orphan(frame)
+                self.messages.lend_orphan(part)
+            }
+        };
+        let frame = || {
+            let Frame { head, tail } = frame(self.protocol.load(Ordering::Relaxed)).into();
+            Frame {
+                head: count(head),
+                tail: tail.map(count),
             }
         };
         match self

@@ -54,6 +54,19 @@ pub enum EnqueueOutcome {
     LimitExceeded,
 }
 
+/// An encoded message. Its `tail` follows its `head`, and is queued as a frame of its own.
+pub(crate) struct Frame {
+    pub(crate) head: Bytes,
+    /// A long part that other messages have, too.
+    pub(crate) tail: Option<Bytes>,
+}
+
+impl From<Bytes> for Frame {
+    fn from(head: Bytes) -> Self {
+        Self { head, tail: None }
+    }
+}
+
 /// The queued frames and their size.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
@@ -67,33 +80,42 @@ pub(crate) struct Outbox {
 impl Outbox {
     /// Adds the frame that `frame` returns; it is called under the lock. `unsent_bytes` count
     /// towards the limit.
-    pub(crate) fn push(
+    pub(crate) fn push<F: Into<Frame>>(
         &self,
-        frame: impl FnOnce() -> Bytes,
+        frame: impl FnOnce() -> F,
         unsent_bytes: usize,
         limit: OutputBufferLimit,
         now: UnixTime,
     ) -> EnqueueOutcome {
         let mut frames = self.frames.lock();
-        let frame = frame();
+        let Frame { head, tail } = frame().into();
+        let size = |part: &Bytes| part.len() + size_of::<Bytes>();
         let before = self.bytes.load(Ordering::Relaxed);
-        let queued = before + frame.len() + size_of::<Bytes>();
+        let queued = before + size(&head) + tail.as_ref().map_or(0, size);
         if self.exceeds((queued + unsent_bytes) as u64, limit, now) {
             self.clear_sizes();
             *frames = VecDeque::new();
             return EnqueueOutcome::LimitExceeded;
         }
-        if frame.len() >= SHARED_REPLY_MIN {
-            self.shared_bytes.fetch_add(frame.len(), Ordering::Relaxed);
+
+        let mut add = |part: Bytes| {
+            if part.len() >= SHARED_REPLY_MIN {
+                self.shared_bytes.fetch_add(part.len(), Ordering::Relaxed);
+            }
+            frames.push_back(part);
+        };
+        add(head);
+        if let Some(tail) = tail {
+            add(tail);
         }
         self.bytes.store(queued, Ordering::Relaxed);
-        frames.push_back(frame);
-        match frames.len() {
-            1 => EnqueueOutcome::First,
-            _ if before < OUTBOX_WAKE_BYTES && queued >= OUTBOX_WAKE_BYTES => {
-                EnqueueOutcome::AboveWakeThreshold
-            }
-            _ => EnqueueOutcome::Appended,
+
+        if before == 0 {
+            EnqueueOutcome::First
+        } else if before < OUTBOX_WAKE_BYTES && queued >= OUTBOX_WAKE_BYTES {
+            EnqueueOutcome::AboveWakeThreshold
+        } else {
+            EnqueueOutcome::Appended
         }
     }
 

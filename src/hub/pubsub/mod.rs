@@ -1,10 +1,11 @@
 //! Pub/sub: subscriptions to channels, patterns and shard channels, and the delivery of messages.
 //!
-//! A message is encoded once per protocol and matching pattern. It is queued to each subscriber
-//! under the lock of that channel alone. So a client gets no message after its unsubscription, and
-//! other channels are not delayed. The first few subscribers are woken directly, the others through
-//! their workers' queues ([`crate::clients::wake_queue`]). The cost of a subscription does not
-//! depend on the number of subscribers.
+//! A message is encoded once per protocol and matching pattern, but all patterns share a long
+//! payload. It is queued to each subscriber under the lock of that channel alone. So a client gets
+//! no message after its unsubscription, and other channels are not delayed. The first few
+//! subscribers are woken directly, the others through their workers' queues
+//! ([`crate::clients::wake_queue`]). The cost of a subscription does not depend on the number of
+//! subscribers.
 //!
 //! Locks here are leaves, except for that of a client's outbox, so messages may be delivered while
 //! a shard of the store is locked. The exception are subscriptions that enable keyspace events
@@ -33,14 +34,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use smallvec::SmallVec;
 
-use crate::clients::encoded_message::EncodedMessage;
+use crate::clients::encoded_message::{EncodedMessage, encode_bulk};
 use crate::clients::wake_queue::WakeQueue;
 use crate::clients::{Client, OutputBufferLimit, PushOutcome, flag};
 use crate::pubsub::channels::{Channels, SubscriberSet, SubscriptionTable};
 use crate::pubsub::event_demand::EventDemand;
 use crate::pubsub::forward::ForwardQueues;
 use larder_base::clock::UnixTime;
-use larder_base::limits::WAKE_DIRECT_MAX;
+use larder_base::limits::{SHARED_REPLY_MIN, WAKE_DIRECT_MAX};
 use larder_base::lock::Mutex;
 use larder_base::slot::{Slot, slot_of};
 use larder_config::types::OutputLimits;
@@ -187,15 +188,15 @@ impl PubSub {
         if self.patterns.any() {
             let mut matching: SmallVec<[Arc<SubscriberSet>; 8]> = SmallVec::new();
             self.patterns.collect_matching(channel, &mut matching);
+            let is_shared = matching.len() > 1 && message.len() >= SHARED_REPLY_MIN;
+            let payload = is_shared.then(|| encode_bulk(message));
             for set in matching {
                 let elements: [&[u8]; 4] = [b"pmessage", set.name(), channel, message];
-                receivers += self.send(
-                    &set,
-                    is_receiver,
-                    &EncodedMessage::new(&elements),
-                    limit,
-                    now,
-                );
+                let encoded = match &payload {
+                    Some(payload) => EncodedMessage::new(&elements[..3]).with_tail(payload.clone()),
+                    None => EncodedMessage::new(&elements),
+                };
+                receivers += self.send(&set, is_receiver, &encoded, limit, now);
             }
         }
         self.record_delivery(receivers);

@@ -10,7 +10,7 @@ use super::{PubSub, SubscriptionKind, patterns};
 use crate::clients::{Client, Clients, NewClient, flag};
 use larder_base::clock::UnixTime;
 use larder_base::glob;
-use larder_base::limits::OUTPUT_UNCOUNTED_BYTES;
+use larder_base::limits::{OUTPUT_UNCOUNTED_BYTES, SHARED_REPLY_MIN};
 use larder_base::slot::slot_of;
 use larder_config::types::{OutputLimit, OutputLimits};
 
@@ -46,6 +46,28 @@ fn text(client: &Client) -> String {
     let mut bytes = Vec::new();
     client.drain_outbox(|frame| bytes.extend_from_slice(&frame));
     bytes.escape_ascii().to_string()
+}
+
+#[test]
+fn patterns_share_a_long_payload() {
+    let pubsub = PubSub::default();
+    let clients = clients(2);
+    clients[1].set_protocol(3, drop);
+    pubsub.subscribe(SubscriptionKind::Pattern, b"n*", &clients[0]);
+    pubsub.subscribe(SubscriptionKind::Pattern, b"*s", &clients[1]);
+    let payload = "x".repeat(SHARED_REPLY_MIN);
+    pubsub.publish(b"news", payload.as_bytes(), &NO_LIMITS, UnixTime::ZERO);
+
+    let mut frames = Vec::new();
+    for client in &clients {
+        client.drain_outbox(|frame| frames.push(frame));
+    }
+    let rest = format!("$4\r\nnews\r\n${}\r\n{payload}\r\n", payload.len());
+    let expected = format!(
+        "*4\r\n$8\r\npmessage\r\n$2\r\nn*\r\n{rest}>4\r\n$8\r\npmessage\r\n$2\r\n*s\r\n{rest}"
+    );
+    assert!(frames.concat() == expected.as_bytes());
+    assert_eq!(frames[1].as_ptr(), frames[3].as_ptr());
 }
 
 #[test]
