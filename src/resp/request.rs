@@ -154,6 +154,11 @@ impl Scanner {
         self.phase != ScanPhase::Start
     }
 
+    /// The memory for the positions of the arguments, if a request has very many.
+    pub fn excess_bytes(&self) -> usize {
+        self.ranges.len().saturating_sub(limits::ARGS_RETAINED_MAX) * size_of::<Range32>()
+    }
+
     /// Frees the memory of a large request that is done. The caller no longer needs its arguments.
     #[inline]
     pub fn release_excess(&mut self) {

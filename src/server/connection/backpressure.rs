@@ -144,7 +144,7 @@ impl Connection {
     /// `auth-timeout`. The former may evict this client or others.
     #[cold]
     pub(super) fn report(&mut self, worker: &mut WorkerLocal) {
-        self.publish_input_size();
+        self.publish_input_memory();
         self.use_certificate(worker);
         let client = &self.guard.client;
         let is_in_handshake = self.stream.is_in_handshake();

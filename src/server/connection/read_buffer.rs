@@ -27,6 +27,8 @@ const OPTIONS_BYTES: usize = 128;
 /// The buffer for a large value is at most this many times as long as its input. So a client must
 /// send a part of what it announces, and the growth copies a seventh of the value at most.
 const GROWTH_FACTOR: usize = 8;
+/// A longer input moves to its larger buffer in parts of this length.
+const MOVED_BYTES: usize = 1 << 20;
 
 const NO_ROOM: Error =
     Error::Fixed("OOM the request does not fit into 'maxmemory' and 'maxmemory-clients'.");
@@ -340,7 +342,7 @@ impl Connection {
             }
         }
 
-        self.movable.input.reserve_exact(step);
+        grow(&mut self.movable.input, step);
         self.guard.client.reserved_bytes.store(0, Ordering::Relaxed);
         self.publish_input_size();
         Ok(())
@@ -348,7 +350,7 @@ impl Connection {
 
     /// The further input with which the client stays within the bound for one request.
     fn input_room_bytes(&self, worker: &WorkerLocal) -> usize {
-        self.publish_input_size();
+        self.publish_input_memory();
         let client = &self.guard.client;
         if client.has(flag::NO_EVICT | flag::LINK) {
             return usize::MAX;
@@ -431,6 +433,18 @@ impl Connection {
             .store(spare_bytes, Ordering::Relaxed);
     }
 
+    /// As [`Self::publish_input_size`], before the client's memory is counted. The positions of
+    /// short arguments take about as much as their bytes. Like spare capacity, they count for the
+    /// ledger, but not for the bound of one request.
+    pub(super) fn publish_input_memory(&self) {
+        self.publish_input_size();
+        let bytes = self.movable.scanner.excess_bytes();
+        if bytes != 0 {
+            let client = &self.guard.client;
+            client.query_free_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
     /// Adds a read of `length` bytes to the statistics.
     #[inline]
     fn count_read(&self, worker: &WorkerLocal, length: usize) {
@@ -438,4 +452,26 @@ impl Connection {
         worker.state.stats.reads_processed.add(1);
         worker.state.stats.net_input_bytes.add(length as u64);
     }
+}
+
+/// Makes room for `additional_bytes` behind the input.
+///
+/// The ledger counts only the new buffer, but a plain copy would fill it while the old one is still
+/// whole. So a long input moves from its end, and the old buffer shrinks meanwhile. The zeros of
+/// the new one take no memory.
+fn grow(input: &mut Vec<u8>, additional_bytes: usize) {
+    let length = input.len();
+    if length <= MOVED_BYTES || input.capacity() - length >= additional_bytes {
+        return input.reserve_exact(additional_bytes);
+    }
+
+    let mut grown = vec![0; length + additional_bytes];
+    grown.truncate(length);
+    while !input.is_empty() {
+        let start = input.len().saturating_sub(MOVED_BYTES);
+        grown[start..input.len()].copy_from_slice(&input[start..]);
+        input.truncate(start);
+        input.shrink_to_fit();
+    }
+    *input = grown;
 }
