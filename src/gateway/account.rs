@@ -85,6 +85,11 @@ impl Account {
         has_room
     }
 
+    /// Lets other clients be evicted first, until the client has received its replies.
+    pub(crate) fn await_removed(&self) {
+        self.client.set(flag::AWAITS_REMOVED, true);
+    }
+
     /// Updates the client's share at once, which may evict it or others. Otherwise its connection
     /// does that when it waits. The caller holds no lock.
     pub(crate) fn report(&self) {

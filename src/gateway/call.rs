@@ -17,6 +17,8 @@ pub(crate) struct ReplyNotifier {
     pub account: Rc<Account>,
     /// A pending request will copy its replies, to merge them or to send them on.
     pub copies_replies: Cell<bool>,
+    /// A pending request writes, so its reply may be the only copy of what it has removed.
+    pub has_writes: Cell<bool>,
     /// A request has failed or was refused.
     pub has_failures: Cell<bool>,
     /// The client has closed its side, or the server shuts down.
@@ -36,6 +38,7 @@ impl ReplyNotifier {
             waker,
             account,
             copies_replies: Cell::new(false),
+            has_writes: Cell::new(false),
             has_failures: Cell::new(false),
             is_leaving: Cell::new(false),
             buffered_bytes: Cell::new(0),
@@ -51,6 +54,7 @@ impl ReplyNotifier {
     /// Prepares for the client's next pipeline, when no request is pending.
     pub(crate) fn reset(&self) {
         self.copies_replies.set(false);
+        self.has_writes.set(false);
         self.expected_reply_bytes.set(
             self.expected_reply_bytes
                 .get()
@@ -159,6 +163,10 @@ impl UpstreamCall {
 
     /// Counts the `bytes` of an incomplete reply. Returns false if the reply must be dropped.
     pub(crate) fn count_arrived(self: &Rc<Self>, bytes: usize) -> bool {
+        if self.notifier.has_writes.get() {
+            self.notifier.account.await_removed();
+        }
+
         let mut arrived = self.arrived.take();
         let further_bytes = bytes.saturating_sub(arrived.bytes());
         // A client that has left no longer holds the call.

@@ -26,7 +26,7 @@ pub mod options;
 pub mod pending_wait;
 pub mod registry;
 pub mod replicated_writes;
-pub(crate) mod reply_memory;
+pub mod reply_memory;
 pub mod session;
 pub mod spec;
 pub mod subscriptions;

@@ -9,16 +9,27 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::core::context::Cx;
 use crate::core::link::REPLY_TOO_LARGE;
+use crate::core::registry;
 use crate::core::session::ReplyMemory;
-use crate::core::spec::flags::READONLY;
+use crate::core::spec::flags::{READONLY, WRITE};
+use crate::core::spec::rules::MultiRule;
 use larder_base::limits::READ_MIN_BYTES;
-use larder_hub::clients::flag;
+use larder_hub::clients::{Client, flag};
 use larder_resp::error::Error;
 use larder_resp::output::OutputMark;
 
 pub(crate) const NO_ROOM: Error = Error::Fixed(
     "OOM the reply would exceed 'maxmemory-clients'. Read less with one command, or raise that limit or 'maxmemory'.",
 );
+
+/// Whether the last command of a client may have removed what it has returned.
+pub fn may_have_removed(client: &Client) -> bool {
+    let id = client.last_command.load(Relaxed) as usize;
+    registry::table().all().get(id).is_some_and(|command| {
+        let spec = command.spec;
+        spec.has(WRITE) || spec.script.is_some() || spec.multi == MultiRule::Exec
+    })
+}
 
 impl Cx<'_> {
     /// Begins the reply of a command that removes the elements which it returns, and returns its

@@ -464,6 +464,7 @@ impl Pipeline {
     ) {
         request.suppress_reply = context.session.reply_mode != ReplyMode::On;
         if request.writes {
+            self.notifier.has_writes.set(true);
             self.record_write(context.session, &request);
             if let Some(gateway) = context.session.gateway_mut() {
                 gateway.has_pending_writes = true;

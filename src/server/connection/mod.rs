@@ -55,11 +55,12 @@ use tracing::debug;
 use crate::net::listener::ListenerKind;
 use crate::net::stream::ClientStream;
 use larder_base::limits::{
-    WRITE_SLICES, YIELD_AFTER_READS, YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES,
+    READ_BYTES, WRITE_SLICES, YIELD_AFTER_READS, YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES,
 };
 use larder_cluster::slot_table::ClientNetwork;
 use larder_command::acl::login;
 use larder_command::core::context::WorkerLocal;
+use larder_command::core::reply_memory::may_have_removed;
 use larder_command::core::session::{GatewaySession, Origin, ReplyMemory, Session};
 use larder_gateway::Pipeline;
 use larder_hub::clients::{flag, signal};
@@ -575,6 +576,11 @@ impl Connection {
             .output_memory_bytes
             .store(unsent.memory_bytes(), Ordering::Relaxed);
         unsent.lend_stored(|value| worker.hub.clients.memory.lent_values.lend(value));
+
+        // A long reply ends its batch, so it belongs to the last command.
+        if remaining_bytes > READ_BYTES && may_have_removed(client) {
+            client.set(flag::AWAITS_REMOVED, true);
+        }
 
         if has_progress {
             self.backpressure.on_progress();
