@@ -14,6 +14,7 @@ use crate::acl;
 use crate::acl::check::{AclRequest, DenialContext};
 use crate::cache::rule_effects;
 use crate::core::context::Cx;
+use crate::core::keys;
 use crate::core::registry::Command;
 use crate::core::reply_memory::NO_ROOM;
 use crate::core::session::{ReplyMode, Session, Transaction, WatchedKey};
@@ -32,10 +33,14 @@ use crate::scripting::flags::declares_no_writes;
 use larder_base::slot::slot_in;
 use larder_hub::Hub;
 use larder_hub::clients::flag;
-use larder_resp::args::Args;
+use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::error::Error;
 use larder_resp::output::OutputMark;
 use larder_resp::reply_schema::Schema;
+
+/// A transaction measures its later reads if their keys take more than the bound of its reply
+/// divided by this. A reply may be much longer than its compressed value.
+const MEASURED_DIVISOR: usize = 64;
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("multi", multi)
@@ -259,7 +264,9 @@ fn check_memory(cx: &mut Cx<'_>, transaction: &Transaction, has_script: bool) ->
     if grows && cx.data.rules.is_some() {
         rule_effects::check_transaction(cx.hub, cx.session, transaction)?;
     }
-    growth::make_room_for_transaction(cx, written_bytes(transaction))?;
+    let bytes = written_bytes(transaction);
+    growth::make_room_for_transaction(cx, bytes)?;
+
     // A script cannot evict under the locks of EXEC, and its flags decide what it may do without
     // memory.
     let keyspace = &cx.hub.keyspace;
@@ -270,10 +277,15 @@ fn check_memory(cx: &mut Cx<'_>, transaction: &Transaction, has_script: bool) ->
             .before_write(0)
             .is_err();
     if grows && cx.worker.has_exec_found_no_room {
-        Err(Error::OutOfMemory)
-    } else {
-        Ok(())
+        return Err(Error::OutOfMemory);
     }
+
+    // A refusal would lose a write of the primary.
+    if cx.session.is_internal() {
+        return Ok(());
+    }
+    let reclaimer = Some(keyspace.reclaimer(0));
+    growth::claim(cx.hub, &mut cx.worker.growth, bytes, reclaimer)
 }
 
 /// Runs the commands of a transaction under the locks of all its shards.
@@ -286,13 +298,14 @@ fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     let start = cx.reply.mark();
     cx.reply.array(transaction.queue.len());
     let replies_on = cx.session.reply_mode == ReplyMode::On;
-    let mut queue = transaction.queue.iter().peekable();
+    let mut queue = transaction.queue.as_slice();
 
     // Until its first other command, the transaction can be repeated or refused as a whole.
     cx.reply.set_is_read(true);
-    while let Some((command, args)) =
-        queue.next_if(|(command, _)| command.spec.has(READONLY) && command.spec.script.is_none())
+    while let [(command, args), rest @ ..] = queue
+        && is_read(command)
     {
+        queue = rest;
         run_if_permitted(cx, command, args.as_args());
         // Without a write, the values that the reply shares are all in the store.
         if cx
@@ -304,16 +317,21 @@ fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
         }
         locks::check_slot_kept(cx).inspect_err(|_| cx.reply.truncate_to(start))?;
     }
+
+    let reads_end = cx.reply.mark();
+    measure_later_reads(cx, queue);
+
     // The transaction and its watched keys must stay for a retry, so this cannot be left to the
     // caller.
     if cx.reply.is_truncated() {
         return Err(cx.claim_reply_memory(start));
     }
-    if queue.peek().is_some() && cx.reply.exceeds_limit() {
+    if !queue.is_empty() && cx.reply.exceeds_limit() {
         cx.reply.truncate_to(start);
         return Err(NO_ROOM);
     }
 
+    cx.reply.truncate_to(reads_end);
     cx.reply.set_is_read(false);
     for (command, args) in queue {
         let mark = cx.reply.mark();
@@ -335,6 +353,81 @@ fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
         cx.reply.set_limit(cx.reply.pending_bytes());
     }
     Ok(())
+}
+
+/// Whether a queued command changes nothing, so that it may run twice.
+fn is_read(command: &Command) -> bool {
+    command.spec.has(READONLY) && command.spec.script.is_none()
+}
+
+/// Appends the replies that the reads before the last write would have now, if they may be long.
+/// That write may remove what they return, and by then the transaction can be neither repeated nor
+/// refused. The caller takes these replies back.
+fn measure_later_reads(cx: &mut Cx<'_>, queue: &[(&'static Command, OwnedArgs)]) {
+    let last_write = queue
+        .iter()
+        .rposition(|(command, _)| command.spec.has(WRITE) || command.spec.script.is_some());
+    let (Some(limit_bytes), Some(last_write)) = (cx.reply.limit_bytes(), last_write) else {
+        return;
+    };
+    let queue = &queue[..last_write];
+
+    let mut read_bytes = 0;
+    for_each_read(cx, queue, |_, _, key_bytes| read_bytes += key_bytes);
+    if read_bytes <= limit_bytes / MEASURED_DIVISOR {
+        return;
+    }
+
+    let hits = cx.data.hits.get();
+    let misses = cx.data.misses.get();
+    for_each_read(cx, queue, |cx, args, key_bytes| {
+        if key_bytes != 0 && cx.reply.pending_bytes() <= limit_bytes {
+            // The command reports its error when it runs in its turn.
+            let _ = (cx.command.handler)(cx, args);
+        }
+    });
+    cx.data.hits.set(hits);
+    cx.data.misses.set(misses);
+}
+
+/// Visits each read in `queue` with the memory of its keys. Meanwhile, the context has the command
+/// of that read, and its database.
+fn for_each_read(
+    cx: &mut Cx<'_>,
+    queue: &[(&'static Command, OwnedArgs)],
+    mut visit: impl FnMut(&mut Cx<'_>, Args<'_>, usize),
+) {
+    let exec = cx.command;
+    let db = cx.session.db;
+    let lacks_database = cx.session.lacks_database;
+
+    for (command, args) in queue {
+        let args = args.as_args();
+        if command.spec.name == "select" {
+            let _ = (command.handler)(cx, args);
+            cx.data.db = cx.session.db;
+        }
+        // PFCOUNT stores its result, and has a short reply anyway.
+        if !is_read(command) || command.spec.group == CommandGroup::HyperLogLog {
+            continue;
+        }
+
+        let mut key_bytes = 0;
+        let _ = keys::for_each_key(command.spec, args, |at, _| {
+            let key = cx.data.key(&args[at]);
+            let db = cx.data.db(&key);
+            key_bytes += db.peek(&key).map_or(0, |found| db.entry_bytes(found));
+        });
+        cx.command = command;
+        visit(cx, args, key_bytes);
+    }
+
+    cx.command = exec;
+    if cx.session.db != db {
+        cx.session.select(db);
+        cx.data.db = db;
+    }
+    cx.session.lacks_database = lacks_database;
 }
 
 /// Runs a queued command, unless its user has lost the permission since.

@@ -1,12 +1,16 @@
 //! Large requests and replies: keys give way to them, up to half of `maxmemory`, and then the
 //! largest clients do.
 
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
+
 use support::client::{Client, encode};
 use support::documents::count;
 use support::full_cache::{
     DRAINS, assert_promised_peak, drain_large_list, fill, read_and_write_large_values,
     read_in_one_pipeline, receive_one_large_message,
 };
+use support::limits::peak_bytes;
 use support::server::{Server, wait_until};
 
 const MEGABYTE: usize = 1 << 20;
@@ -153,6 +157,71 @@ fn a_message_counts_once_for_all_its_recipients() {
 }
 
 #[test]
+fn a_message_counts_once_for_all_its_patterns() {
+    let server = start_full("64mb");
+    let subscribe = |stars: usize| {
+        let mut client = Client::connect_with_small_segments(server.address()).expect("a client");
+        client.line(&format!("PSUBSCRIBE n{}", "*".repeat(stars)));
+        client
+    };
+    let mut subscribers: Vec<Client> = (1..=100).map(subscribe).collect();
+
+    let mut publisher = server.connect();
+    let message = "x".repeat(MEGABYTE);
+    assert_eq!(publisher.cmd(&["PUBLISH", "news", &message]).integer(), 100);
+    for subscriber in &mut subscribers {
+        assert!(subscriber.receive().items()[3].text() == message);
+    }
+    assert_eq!(count(&mut publisher, "evicted_clients"), 0);
+}
+
+/// Each request is copied into a collection or a queue, while its buffer is still there.
+#[test]
+fn crowds_of_large_writes_stay_within_the_container_of_their_limit() {
+    let element = "x".repeat(10_000);
+    let push = |key: &str| encode(&[vec!["RPUSH", key], vec![&element; 3300]].concat());
+    let queued_set = |key: &str| {
+        let set = set_request(key, 25 * MEGABYTE);
+        [encode(&["MULTI"]), set, encode(&["EXEC"])].concat()
+    };
+
+    for requests in [["a", "b", "c"].map(push), ["a", "b", "c"].map(queued_set)] {
+        let server = Server::start(&[
+            "--maxmemory",
+            "70mb",
+            "--compression",
+            "no",
+            "--threads",
+            "2",
+        ]);
+        let program_bytes = peak_bytes(server.pid());
+        let mut observer = server.connect();
+        fill(&mut server.connect(), &mut observer);
+
+        // A writer may be refused or evicted, so its errors do not matter.
+        let address = server.address();
+        std::thread::scope(|scope| {
+            for request in &requests {
+                scope.spawn(move || {
+                    let mut stream = TcpStream::connect(address).expect("a connection");
+                    let _ = stream.write_all(request);
+                    let _ = stream.shutdown(Shutdown::Write);
+                    let _ = stream.read_to_end(&mut Vec::new());
+                });
+            }
+        });
+
+        // The container of this limit has 128 MB, also for the program and the kernel.
+        let bytes = peak_bytes(server.pid()) - program_bytes;
+        assert!(bytes < 110 * MEGABYTE, "a peak of {} MB", bytes / MEGABYTE);
+        observer.check("FLUSHALL SYNC", "OK");
+        wait_until("no claim is left", || {
+            count(&mut observer, "used_memory") < 20 * MEGABYTE
+        });
+    }
+}
+
+#[test]
 fn unread_messages_cost_their_subscribers_and_no_keys() {
     const SUBSCRIBERS: usize = 20;
     let server = start_full("64mb");
@@ -185,6 +254,13 @@ fn a_full_cache_delivers_the_list_that_it_drains() {
 
 #[test]
 fn clients_that_can_repeat_their_reads_are_evicted_before_one_that_has_popped() {
+    pop_beside_readers(&["LPOP jobs 2500"]);
+    // This reply cannot ask for its memory first.
+    pop_beside_readers(&["MULTI", "LPOP jobs 2500", "EXEC"]);
+}
+
+/// The last reply to `requests` must have the 25 MB of the list `jobs`, although it is read late.
+fn pop_beside_readers(requests: &[&str]) {
     let server = Server::start(&["--maxmemory-clients", "40mb"]);
     let mut observer = server.connect();
     let element = "x".repeat(10_000);
@@ -196,7 +272,9 @@ fn clients_that_can_repeat_their_reads_are_evicted_before_one_that_has_popped() 
     }
 
     let mut popper = server.connect();
-    popper.send_line("LPOP jobs 2500");
+    for request in requests {
+        popper.send_line(request);
+    }
     wait_until("the list is popped", || {
         observer.line("EXISTS jobs").integer() == 0
     });
@@ -209,7 +287,15 @@ fn clients_that_can_repeat_their_reads_are_evicted_before_one_that_has_popped() 
         count(&mut observer, "evicted_clients") > 0
     });
 
-    assert_eq!(popper.reply().items().len(), 2500);
+    for _ in 1..requests.len() {
+        popper.reply();
+    }
+    let reply = popper.reply();
+    let jobs = match reply.items() {
+        [only] => only.items(),
+        jobs => jobs,
+    };
+    assert_eq!(jobs.len(), 2500);
 }
 
 #[test]
@@ -244,6 +330,34 @@ fn nothing_is_removed_for_a_reply_that_can_never_fit() {
     // A transaction that has changed nothing yet fails as a whole.
     client.check_all("MULTI => OK\nLRANGE list 0 -1 => QUEUED\nDEL list => QUEUED");
     assert!(client.line("EXEC").to_string().starts_with(NO_ROOM));
+
+    // So does one that reads too much between other commands and a write.
+    for first in ["PING", "SET first 1"] {
+        client.check_all(&format!(
+            "MULTI => OK\n{first} => QUEUED\nLRANGE list 0 -1 => QUEUED\nDEL list => QUEUED"
+        ));
+        assert!(client.line("EXEC").to_string().starts_with(NO_ROOM));
+    }
+    client.check_all(
+        "SELECT 1 => OK
+         MULTI => OK
+         SELECT 0 => QUEUED
+         GET string => QUEUED
+         DEL string => QUEUED",
+    );
+    assert!(client.line("EXEC").to_string().starts_with(NO_ROOM));
+    client.check_all("EXISTS string => 0\nSELECT 0 => OK\nEXISTS first => 0");
+
+    // A short read of a large key is measured, too, but it is answered and counted once.
+    let hits = count(&mut client, "keyspace_hits");
+    client.check_all(
+        "MULTI => OK
+         SET first 1 => QUEUED
+         LLEN list => QUEUED
+         DEL first => QUEUED
+         EXEC => [OK, 100, 1]",
+    );
+    assert_eq!(count(&mut client, "keyspace_hits"), hits + 1);
 
     // Any other one runs to its end, and only the reply that does not fit is an error.
     let others = [

@@ -61,6 +61,8 @@ pub struct Growth {
     pub estimated_bytes: usize,
     /// The true change of the shards, once a transaction or script has begun to measure it.
     pub measured_bytes: Option<i64>,
+    /// The memory that the ledger counts as data already, although the request has yet to add it.
+    pub claimed_bytes: usize,
 }
 
 impl Growth {

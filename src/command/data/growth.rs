@@ -4,14 +4,18 @@
 //! A handler calls [`check`] or [`make_room`] before it changes anything, if its result may be
 //! larger than its request. In transactions and scripts, each command is also checked by its
 //! request, and its true growth is measured afterwards.
+//!
+//! The ledger learns of a write when its shards are unlocked. Large writes on several workers would
+//! all take the same room meanwhile, so each of them first [claims](claim) its memory.
 
 use crate::cache::rule_effects;
-use crate::core::context::Cx;
+use crate::core::context::{Cx, Growth};
 use crate::core::registry::Command;
 use crate::core::spec::CommandGroup;
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::dispatch::locks;
-use larder_base::budget::SMALL_WRITE_BYTES;
+use larder_base::budget::{Budget, SMALL_WRITE_BYTES};
+use larder_base::limits::READ_BYTES;
 use larder_hub::Hub;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -36,8 +40,67 @@ fn earlier_bytes(cx: &Cx<'_>) -> Option<usize> {
 
 /// The most memory that the result of the running command may take.
 pub(crate) fn room_bytes(cx: &Cx<'_>) -> usize {
-    let budget = cx.hub.keyspace.ledger.budget();
+    let mut budget = cx.hub.keyspace.ledger.budget();
+    budget.data -= cx.worker.growth.claimed_bytes as i64;
     budget.room_for_write(earlier_bytes(cx).unwrap_or(0) as i64, cx.session.in_script) as usize
+}
+
+/// Counts `bytes` as data before a long request takes them beside its own buffer. The `reclaimer`
+/// evicts keys if they would pass the ceiling. No shard may be locked, and [`settle`] or
+/// [`release`] must follow in any case.
+///
+/// # Errors
+/// `OOM`.
+#[inline]
+pub(crate) fn claim(
+    hub: &Hub,
+    growth: &mut Growth,
+    bytes: usize,
+    reclaimer: Option<Reclaimer<'_>>,
+) -> Result<(), Error> {
+    if bytes <= READ_BYTES {
+        return Ok(());
+    }
+    let ledger = &hub.keyspace.ledger;
+    ledger.add_data(bytes as i64);
+    growth.claimed_bytes += bytes;
+    // `settle` follows each request, so it looks at nothing but the estimate.
+    growth.estimated_bytes += 1;
+
+    if bytes_above_ceiling(ledger.budget()) > 0
+        && let Some(reclaimer) = reclaimer
+    {
+        reclaimer.after_write(bytes);
+    }
+
+    check_claim(ledger.budget(), bytes)
+}
+
+/// Checks a [claim] of `bytes` against a budget that has it among its data.
+///
+/// # Errors
+/// `OOM`.
+pub(crate) fn check_claim(budget: Budget, bytes: usize) -> Result<(), Error> {
+    // Half of the margin is tolerated, as for any other write. The buffers of other clients may
+    // have grown in between, and `noeviction` admits the write that passes the limit.
+    if bytes_above_ceiling(budget) > budget.margin() / 2 && bytes as i64 > budget.allowance() {
+        return Err(Error::OutOfMemory);
+    }
+    Ok(())
+}
+
+/// The bytes by which data, requests and replies exceed the ceiling; negative if there is room.
+fn bytes_above_ceiling(budget: Budget) -> i64 {
+    budget.data + budget.in_flight - budget.ceiling()
+}
+
+/// Ends the count of a request with its [claim], and returns its growth.
+pub(crate) fn release(hub: &Hub, growth: &mut Growth) -> usize {
+    let growth = std::mem::take(growth);
+    if growth.claimed_bytes != 0 {
+        hub.keyspace.ledger.add_data(-(growth.claimed_bytes as i64));
+    }
+    growth.bytes()
 }
 
 /// The memory that the elements of a write take beside their own bytes.
@@ -143,6 +206,7 @@ pub(crate) fn make_room(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<
 /// # Errors
 /// As [`locks::without_locks`].
 pub(crate) fn evict_for(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<(), Error> {
+    let bytes = bytes.saturating_sub(cx.worker.growth.claimed_bytes);
     if bytes >= SMALL_WRITE_BYTES && !cx.data.keeps_locks {
         let hub = cx.hub;
         // The ceiling decides, also if no key may be evicted.
@@ -249,9 +313,18 @@ fn check_tracked(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 #[inline]
 pub(crate) fn measure_queued(cx: &mut Cx<'_>, command: &Command) {
     if cx.worker.growth.estimated_bytes > MEASURED_MIN_BYTES && command.spec.has(WRITE) {
-        let measured_bytes = cx.worker.growth.measured_bytes.get_or_insert(0);
+        let growth = &mut cx.worker.growth;
+        let measured_bytes = growth.measured_bytes.get_or_insert(0);
         cx.data.for_each_locked(|number, shard| {
-            *measured_bytes += shard.publish_usage();
+            let added_bytes = shard.publish_usage();
+            *measured_bytes += added_bytes;
+
+            // The ledger must not count these bytes twice.
+            let used_bytes = added_bytes.min(growth.claimed_bytes as i64);
+            if used_bytes > 0 {
+                growth.claimed_bytes -= used_bytes as usize;
+                cx.hub.keyspace.ledger.add_data(-used_bytes);
+            }
             cx.hub.keyspace.compress_if_short(number, shard);
         });
     }
@@ -267,7 +340,7 @@ pub(crate) fn settle(cx: &mut Cx<'_>) {
 
 #[inline(never)]
 fn evict_for_growth(cx: &mut Cx<'_>) {
-    let bytes = std::mem::take(&mut cx.worker.growth).bytes();
+    let bytes = release(cx.hub, &mut cx.worker.growth);
     if bytes >= SMALL_WRITE_BYTES {
         reclaimer(cx.hub, cx.data.shard_map().any_shard(cx.now_ms), 0).after_write(bytes);
     }

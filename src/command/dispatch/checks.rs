@@ -10,10 +10,10 @@ use crate::core::registry::Command;
 use crate::core::session::Session;
 use crate::core::spec::CommandGroup;
 use crate::core::spec::flags::{ALLOW_BUSY, DENYOOM, NO_MULTI};
-use crate::data::growth;
+use crate::data::{growth, string};
 use crate::dispatch::route::{self, AdmitError};
 use crate::dispatch::{acks, joining, missing_database, restrictions};
-use larder_base::budget::SMALL_WRITE_BYTES;
+use larder_base::budget::{Budget, SMALL_WRITE_BYTES};
 use larder_base::slot::Slot;
 use larder_hub::Hub;
 use larder_resp::args::Args;
@@ -150,7 +150,7 @@ fn check_pinned_keys(
     }
 }
 
-/// Evicts keys for a large request, or rejects it if its elements would take the memory beyond the
+/// Evicts keys for a large request, and claims its memory. Rejects it if that would pass the
 /// ceiling.
 #[inline(never)]
 fn make_room_for_large(
@@ -166,10 +166,34 @@ fn make_room_for_large(
         growth::element_bytes(command, args)
     };
     let wanted_bytes = args.span_bytes() + element_bytes;
+
+    // A queued command claims its memory when it is copied.
+    let needs_claim = !session.is_internal()
+        && session.transaction.is_none()
+        && !string::keeps_input(&worker.state, command, args);
+    if needs_claim {
+        // A write that would not even fit into an empty cache must cost no further key.
+        let empty = Budget {
+            data: wanted_bytes as i64,
+            ..worker.hub.keyspace.ledger.budget()
+        };
+        growth::check_claim(empty, wanted_bytes)?;
+    }
+
     evict(worker, session.db, command, args, wanted_bytes)?;
     let keyspace = &worker.hub.keyspace;
     if element_bytes > keyspace.ledger.budget().room_for_write(0, false) as usize {
         return Err(Error::OutOfMemory.into());
+    }
+
+    if needs_claim {
+        let reclaimer = Some(keyspace.reclaimer(0));
+        growth::claim(
+            &worker.hub,
+            &mut worker.state.growth,
+            wanted_bytes,
+            reclaimer,
+        )?;
     }
     Ok(())
 }

@@ -12,11 +12,14 @@ use crate::cluster::gateway;
 use crate::core::context::WorkerLocal;
 use crate::core::registry::{self, Command};
 use crate::core::session::{Closing, ReplyMode, Session};
+use crate::core::spec::flags::DENYOOM;
 use crate::core::spec::rules::MultiRule;
+use crate::data::growth;
 use crate::dispatch::route::{self, AdmitError, DataScope};
 use crate::dispatch::run::{AdmittedRequest, run};
 use crate::dispatch::{blocking, checks};
 use crate::{pubsub, transaction};
+use larder_base::limits::READ_BYTES;
 use larder_base::slot::Slot;
 use larder_hub::Hub;
 use larder_hub::clients::PauseKind;
@@ -201,12 +204,7 @@ fn dispatch(
     };
 
     if session.transaction.is_some() && command.spec.multi == MultiRule::Queue {
-        match queue(
-            session,
-            command,
-            *args,
-            worker.state.config().client_query_buffer_limit,
-        ) {
+        match queue(worker, session, command, *args) {
             Ok(()) => reply.simple("QUEUED"),
             Err(error) => reject(worker, session, reply, Some(command), *args, error),
         }
@@ -242,18 +240,19 @@ fn dispatch(
     outcome
 }
 
-/// Adds a command to the session's transaction, unless the queue would exceed `max_bytes`.
+/// Adds a copy of a command to the session's transaction, unless there is no room for it.
 #[inline(never)]
 fn queue(
+    worker: &mut WorkerLocal,
     session: &mut Session,
     command: &'static Command,
     args: Args<'_>,
-    max_bytes: u64,
 ) -> Result<(), Error> {
     /// Memory of a queued command beside its arguments, and of an argument beside its bytes.
     const COMMAND_BYTES: usize = 96;
     const ARG_BYTES: usize = 8;
 
+    let is_internal = session.is_internal();
     let Session {
         transaction: Some(transaction),
         client,
@@ -265,13 +264,29 @@ fn queue(
 
     let added_bytes = COMMAND_BYTES + args.len() * ARG_BYTES + args.total_bytes();
     let bytes = client.queued_bytes.load(Ordering::Relaxed) + added_bytes;
-    if bytes as u64 > max_bytes {
+    if bytes as u64 > worker.state.config().client_query_buffer_limit {
         return Err(Error::Fixed(
             "ERR the transaction exceeds client-query-buffer-limit",
         ));
     }
 
-    transaction.queue.push((command, args.to_owned()));
+    // A refusal would lose a write of the primary.
+    if added_bytes > READ_BYTES && !is_internal {
+        // Only a write may evict more keys than those that give way to its request.
+        let keyspace = &worker.hub.keyspace;
+        let reclaimer = command.spec.has(DENYOOM).then(|| keyspace.reclaimer(0));
+        growth::claim(
+            &worker.hub,
+            &mut worker.state.growth,
+            added_bytes,
+            reclaimer,
+        )?;
+        transaction.queue.push((command, args.to_owned()));
+        growth::release(&worker.hub, &mut worker.state.growth);
+    } else {
+        transaction.queue.push((command, args.to_owned()));
+    }
+
     client.queued_bytes.store(bytes, Ordering::Relaxed);
     client
         .queued_commands
@@ -290,6 +305,7 @@ fn reject(
     error: Error,
 ) {
     session.abandon_request();
+    growth::release(&worker.hub, &mut worker.state.growth);
     if let Some(command) = command {
         if let Some(row) = worker.state.stats.command(command.id) {
             row.reject();

@@ -111,8 +111,8 @@ impl Ledger {
         self.totals.used.load(Relaxed) > level && self.data_bytes() > level
     }
 
-    /// Counts data that belongs to no shard.
-    pub(crate) fn add_data(&self, bytes: i64) {
+    /// Counts data that belongs to no shard, or that a write is about to add to one.
+    pub fn add_data(&self, bytes: i64) {
         self.totals.used.fetch_add(bytes, Relaxed);
     }
 

@@ -16,9 +16,13 @@
 
 use std::borrow::Cow;
 
-use crate::core::context::Cx;
+use crate::core::context::{Cx, WorkerState};
+use crate::core::registry::Command;
+use crate::core::spec::CommandGroup;
 use larder_hub::pubsub::keyspace_events::EventClass;
+use larder_resp::args::Args;
 use larder_resp::error::Error;
+use larder_resp::long_input::LongInput;
 use larder_resp::reply::Reply;
 use larder_store::compression::CompressedValue;
 use larder_store::db::{Db, ExpiryUpdate, Found, NewString, PlainString, StoredString};
@@ -176,19 +180,29 @@ fn store(
     Ok(())
 }
 
-/// A long value that keeps the buffer of its request, if that takes hardly more memory than the
-/// store counts for it.
+/// Whether the command stores the buffer of its request, so that it takes no further memory.
+pub(crate) fn keeps_input(worker: &WorkerState, command: &Command, args: Args<'_>) -> bool {
+    let spec = command.spec;
+    spec.group == CommandGroup::String
+        && !matches!(spec.name, "append" | "setrange")
+        && args.iter().any(|value| input_of(worker, value).is_some())
+}
+
+/// The buffer of the request, if that takes hardly more memory than the store counts for `value`.
 #[inline(always)]
-fn kept_value(cx: &Cx<'_>, value: &[u8]) -> Option<Value> {
+fn input_of<'w>(worker: &'w WorkerState, value: &[u8]) -> Option<&'w LongInput> {
     /// The part of a value that may be uncounted. The rest of the request takes one more page if
     /// the value fills its last one.
     const UNCOUNTED_DIVISOR: usize = 64;
-    let input = cx.worker.long_input.as_ref()?;
+    let input = worker.long_input.as_ref()?;
     let allowed_bytes = allocated_bytes(value.len()) + value.len() / UNCOUNTED_DIVISOR;
-    if allocated_bytes(input.capacity()) > allowed_bytes {
-        return None;
-    }
-    let shared = input.share(value)?;
+    (allocated_bytes(input.capacity()) <= allowed_bytes).then_some(input)
+}
+
+/// A long value that keeps the buffer of its request, if it can.
+#[inline(always)]
+fn kept_value(cx: &Cx<'_>, value: &[u8]) -> Option<Value> {
+    let shared = input_of(cx.worker, value)?.share(value)?;
     cx.hub
         .hand_over_input(&cx.session.client, cx.worker.config());
     Some(Value::Str(shared))
