@@ -25,6 +25,7 @@ use tokio::sync::oneshot;
 
 use crate::cluster::snapshot::LoadedSnapshot;
 use larder_base::limits::{CLUSTER_NAME_MAX_BYTES, GOSSIP_VALUE_MAX_BYTES};
+use larder_base::limits::SENDERS_MAX;
 use larder_base::lock;
 use larder_base::rng::Rng;
 use larder_cluster::saved_node::SavedNode;
@@ -55,9 +56,8 @@ const WEIGHT_UNBOUNDED: u64 = 1024;
 /// Workers for each replication thread. Without a pipeline, a write costs its worker several times
 /// as much.
 const WORKERS_PER_REPLICATION_THREAD: usize = 2;
-/// Most replication threads. One thread seals the changes of all shards, and could not keep more of
-/// them busy.
-const REPLICATION_THREADS_MAX: usize = 16;
+/// Most replication threads. A primary has no more streams to this node.
+const REPLICATION_THREADS_MAX: usize = SENDERS_MAX;
 
 /// The control thread of a running cluster node.
 pub(crate) struct NodeThread {

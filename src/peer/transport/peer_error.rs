@@ -51,13 +51,13 @@ pub enum PeerError {
     InvalidMetadata,
     /// The gossip queue is full. The connection stays open.
     GossipOverload,
-    /// Changes for a replica arrived on an outdated stream. The connection stays open.
+    /// A process sent changes although it is no member, or has not attached this node.
     OldStream,
     /// Changes for a replica are missing before these. Their primary sends them again.
     MissingChangesets,
     /// A node sent changes of a slot that this node does not replicate from it.
     ForeignSlot,
-    /// A primary sent more changes than this node had allowed.
+    /// A primary sent a longer atomic batch than this node allows.
     ReplicationOverload,
 }
 
