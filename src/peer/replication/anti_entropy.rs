@@ -7,11 +7,16 @@
 //! and a new first copy repairs the slot.
 //!
 //! A database or a large hash slot may never be without writes, and its checksum would take
-//! seconds. So it is compared in samples of its keys, one each second. There, only keys without
-//! writes during the comparison count.
+//! seconds. So it is compared in samples of its keys. There, only keys without writes during the
+//! comparison count.
+//!
+//! All this takes at most 0.5 % of a core on each node: half as a primary, and half as a replica.
+//! In a *round*, the primary compares one *portion* with each replica, either some slots or one
+//! sample. It then pauses in proportion to the [cost](larder_store::transfer::digest). The cost is
+//! counted and not timed, so a stall does not stretch the pause, and a simulation repeats it.
 //!
 //! After a restart or a step of a clock, differences are expected. A [repair](super::repair) then
-//! sends them through the log, and the replica stays in sync.
+//! sends them through the log, and the replica stays in sync. A repair makes no pauses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,77 +40,131 @@ use larder_store::index::ScanPosition;
 use larder_store::shard_set::ShardSet;
 use larder_store::transfer::digest::SAMPLED_NAME_MAX;
 
-/// Time between two samples.
-const SAMPLE_PERIOD: Duration = Duration::from_secs(1);
-/// Time between two comparisons of small slots. Each one wakes both nodes, so they are few and
-/// large.
-const PERIOD: Duration = Duration::from_secs(4);
-/// Time between two passes over the slots that are compared in samples.
-const BETWEEN_PASSES: Duration = Duration::from_secs(60);
+/// Pause for each byte of cost, for each other member. Such a byte counts as 8 ns on either node:
+/// compressed text, the dearest measured, takes 5. Each of a node's two roles may have 1/400 of a
+/// core.
+const PAUSE_PER_BYTE: Duration = Duration::from_nanos(8 * 400);
+/// Shortest pause. A round wakes the replicas, so a small cache does not use its whole budget.
+const PAUSE_MIN: Duration = Duration::from_secs(4);
+/// Cost of a portion beyond its checksums: the choice of the slots, the requests and the wake-ups.
+const PORTION_COST_BYTES: usize = 256 * 1024;
+/// A name of a sample is listed, sorted and sent twice. That costs this much, and this many times
+/// its length.
+const NAME_COST_BYTES: usize = 256;
+const NAME_COST_FACTOR: usize = 4;
 /// Time in which the replica applies the last changes.
 const SETTLE: Duration = Duration::from_millis(20);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Compares all replicated slots of this node, over and over.
 pub async fn run(node: Arc<Node>) {
-    tokio::join!(compare_small_slots(&node), compare_sampled_slots(&node));
-}
-
-async fn compare_small_slots(node: &Node) {
+    let mut rounds = Rounds::new(&node);
+    let mut pause = PAUSE_MIN;
     loop {
-        sleep(PERIOD).await;
-        for replica in node.streams().replicas() {
-            let mut left = node.streams().slots(replica);
-            while !left.is_empty() {
-                let slots = next_slots(node.hub(), &left);
-                verify(
-                    node,
-                    replica,
-                    &slots.without(&sampled_slots(node.hub(), &slots)),
-                )
-                .await;
-                sleep(PERIOD).await;
-                left = left
-                    .without(&slots)
-                    .intersection(&node.streams().slots(replica));
-            }
-        }
+        sleep(pause).await;
+        pause = rounds.run_next().await;
     }
 }
 
-async fn compare_sampled_slots(node: &Node) {
-    loop {
-        sleep(BETWEEN_PASSES).await;
-        for replica in node.streams().replicas() {
-            for slot in sampled_slots(node.hub(), &node.streams().slots(replica))
-                .iter()
-                .collect::<Vec<Slot>>()
-            {
-                let mut sampler = KeySampler::new(node, replica, slot);
-                while sampler.verify_next().await {
-                    sleep(SAMPLE_PERIOD).await;
-                }
-            }
+/// The comparisons of a primary with all its replicas.
+pub struct Rounds<'a> {
+    node: &'a Node,
+    passes: BTreeMap<NodeProcess, Pass<'a>>,
+}
+
+impl<'a> Rounds<'a> {
+    /// Begins with the first slots.
+    pub fn new(node: &'a Node) -> Self {
+        Self {
+            node,
+            passes: BTreeMap::new(),
         }
+    }
+
+    /// Compares one portion with each replica. Returns the pause that must follow.
+    pub async fn run_next(&mut self) -> Duration {
+        let node = self.node;
+        let replicas = node.streams().replicas();
+        self.passes.retain(|replica, _| replicas.contains(replica));
+
+        let mut highest_cost_bytes = 0;
+        for replica in replicas {
+            let pass = self.passes.entry(replica).or_default();
+            highest_cost_bytes = highest_cost_bytes.max(pass.verify_next(node, replica).await);
+        }
+        pause_after(
+            highest_cost_bytes,
+            node.ownership().table().present().count(),
+        )
     }
 }
 
-/// Compares slots with a replica, and ends its copies of those that have diverged.
-pub async fn verify(node: &Node, replica: NodeProcess, slots: &SlotSet) {
-    let first = differences(node, replica, slots).await;
+/// The pause after a round whose dearest portion had this cost, in a cluster with so many members.
+fn pause_after(cost_bytes: usize, members: usize) -> Duration {
+    // Each other member may be a replica of this node. It may also be a primary of the same
+    // replica, and knows nothing of this round. So each pair of nodes has an equal share.
+    let pairs = members.saturating_sub(1).max(1);
+    PAUSE_MIN.max(PAUSE_PER_BYTE.mul_f64((PORTION_COST_BYTES + cost_bytes) as f64 * pairs as f64))
+}
+
+/// The progress of the comparison with one replica.
+#[derive(Default)]
+struct Pass<'a> {
+    /// The slots that it has yet to reach.
+    left: SlotSet,
+    /// The slots that it has reached, and whose samples come before the further slots.
+    samplers: Vec<KeySampler<'a>>,
+}
+
+impl<'a> Pass<'a> {
+    /// Compares the next portion, and begins again after the last one. Returns the cost in bytes.
+    async fn verify_next(&mut self, node: &'a Node, replica: NodeProcess) -> usize {
+        if let Some(mut sampler) = self.samplers.pop() {
+            let has_more = sampler.verify_next().await;
+            let cost_bytes = std::mem::take(&mut sampler.cost_bytes);
+            if has_more {
+                self.samplers.push(sampler);
+            }
+            return cost_bytes;
+        }
+
+        let replicated = node.streams().slots(replica);
+        self.left = self.left.intersection(&replicated);
+        if self.left.is_empty() {
+            self.left = replicated;
+        }
+
+        let slots = next_slots(node.hub(), &self.left);
+        self.left = self.left.without(&slots);
+        let sampled = sampled_slots(node.hub(), &slots);
+        for slot in sampled.iter() {
+            self.samplers.push(KeySampler::new(node, replica, slot));
+        }
+        verify(node, replica, &slots.without(&sampled)).await
+    }
+}
+
+/// Compares slots with a replica, and ends its copies of those that have diverged. Returns the cost
+/// in bytes.
+pub async fn verify(node: &Node, replica: NodeProcess, slots: &SlotSet) -> usize {
+    let mut cost_bytes = 0;
+    let first = differences(node, replica, slots, &mut cost_bytes).await;
     if first.is_empty() {
-        return;
+        return cost_bytes;
     }
+
     // A replica removes expired keys with a delay. A difference that lasts twice as long has
     // another cause.
     sleep(2 * node.local().patience()).await;
-    let second = differences(node, replica, &first.keys().copied().collect()).await;
+    let suspects = first.keys().copied().collect();
+    let second = differences(node, replica, &suspects, &mut cost_bytes).await;
     let diverged: SlotSet = first
         .keys()
         .copied()
         .filter(|slot| first.get(slot) == second.get(slot))
         .collect();
     replace_copies(node, replica, &diverged);
+    cost_bytes
 }
 
 /// Reports that copies have diverged, and ends them.
@@ -129,7 +188,13 @@ fn replace_copies(node: &Node, replica: NodeProcess, diverged: &SlotSet) {
 }
 
 /// The differences between the checksums, for the in-sync slots that have one and were at rest.
-async fn differences(node: &Node, replica: NodeProcess, slots: &SlotSet) -> BTreeMap<Slot, u64> {
+/// Adds their cost to `cost_bytes`.
+async fn differences(
+    node: &Node,
+    replica: NodeProcess,
+    slots: &SlotSet,
+    cost_bytes: &mut usize,
+) -> BTreeMap<Slot, u64> {
     let streams = node.streams();
     let seed = digest_seed(node.id(), node.incarnation());
     let in_sync = slots.intersection(&attached_slots(node, replica));
@@ -162,10 +227,14 @@ async fn differences(node: &Node, replica: NodeProcess, slots: &SlotSet) -> BTre
         .rpc()
         .call(replica.id, &request, &[], RESPONSE_TIMEOUT)
         .await;
+    // Without a response, the replica may have done its work all the same, and only the own
+    // checksums tell the cost.
+    let own = checksums(node.hub(), slots, seed).await;
+    *cost_bytes += own.cost_bytes;
     let Ok(RpcResponse::Checksums(theirs)) = reply.map(|reply| reply.response) else {
         return BTreeMap::new();
     };
-    let own = checksums(node.hub(), slots, seed).await;
+
     // The two nodes have computed their checksums at different times, so a write or a lost copy in
     // between explains a difference.
     let valid = at_rest().intersection(&streams.slots(replica));
@@ -174,7 +243,7 @@ async fn differences(node: &Node, replica: NodeProcess, slots: &SlotSet) -> BTre
     };
     slots
         .iter()
-        .zip(own.into_iter().zip(theirs))
+        .zip(own.sums.into_iter().zip(theirs))
         .filter_map(difference)
         .collect()
 }
@@ -207,6 +276,8 @@ pub struct KeySampler<'a> {
     /// Positions of the next sample here and at the replica; `None` after the last one.
     own_next: Option<ScanPosition>,
     replica_next: Option<u64>,
+    /// The cost of the samples for which no pause has been made yet.
+    cost_bytes: usize,
 }
 
 /// The checksums that a key has at this node and at the replica.
@@ -227,6 +298,7 @@ impl<'a> KeySampler<'a> {
             slot,
             own_next: Some(first),
             replica_next: Some(first.to_bits()),
+            cost_bytes: 0,
         }
     }
 
@@ -257,6 +329,10 @@ impl<'a> KeySampler<'a> {
         if let Some(from) = self.own_next {
             self.own_next = sample_keys(self.node.hub(), self.slot, from, &mut sample).await;
         }
+        for name in &sample {
+            self.cost_bytes += NAME_COST_BYTES + NAME_COST_FACTOR * name.len();
+        }
+
         sample.retain(|name| name.len() <= SAMPLED_NAME_MAX);
         sample.sort_unstable();
         sample.dedup();
@@ -266,7 +342,7 @@ impl<'a> KeySampler<'a> {
     /// Whether a key keeps its difference for two leases without a write. Equal checksums would not
     /// show that there was no write: a lock has the same value whenever it is taken. So the keys
     /// are watched.
-    async fn is_confirmed(&self, suspects: Vec<KeyDifference>) -> bool {
+    async fn is_confirmed(&mut self, suspects: Vec<KeyDifference>) -> bool {
         let hub = self.node.hub();
         let flags: BTreeMap<Vec<u8>, Arc<AtomicBool>> = suspects
             .into_iter()
@@ -302,7 +378,7 @@ impl<'a> KeySampler<'a> {
 
     /// The keys whose checksums differ once the replica has the changes until now; none if the
     /// replica lags.
-    async fn differences(&self, names: Vec<Vec<u8>>) -> Vec<KeyDifference> {
+    async fn differences(&mut self, names: Vec<Vec<u8>>) -> Vec<KeyDifference> {
         let keyspace = &self.node.hub().keyspace;
         wait_for_shards(
             keyspace,
@@ -323,15 +399,18 @@ impl<'a> KeySampler<'a> {
             names: names.clone(),
             seed,
         };
-        let Some(RpcResponse::Checksums(theirs)) = self.call(&request).await else {
+        let response = self.call(&request).await;
+        let own = key_checksums(self.node.hub(), self.slot, &names, seed).await;
+        self.cost_bytes += own.cost_bytes;
+        let Some(RpcResponse::Checksums(theirs)) = response else {
             return Vec::new();
         };
-        let own = key_checksums(self.node.hub(), self.slot, &names, seed).await;
+
         // The replica may have dropped its copy while it computed the checksums.
         if !self.is_in_sync() {
             return Vec::new();
         }
-        let compared = names.into_iter().zip(own.into_iter().zip(theirs));
+        let compared = names.into_iter().zip(own.sums.into_iter().zip(theirs));
         let different = compared.filter(|(_, (own, theirs))| own != theirs);
         different
             .map(|(name, (own, theirs))| KeyDifference { name, own, theirs })
@@ -349,5 +428,25 @@ impl<'a> KeySampler<'a> {
             .call_bulk(self.replica.id, request, &[], RESPONSE_TIMEOUT)
             .await;
         reply.ok().map(|reply| reply.response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::pause_after;
+
+    #[test]
+    fn a_replica_of_all_other_members_stays_within_its_budget() {
+        for members in [2, 3, 16, 1_000] {
+            for cost_bytes in [0, 1 << 20, 512 << 20] {
+                let work = Duration::from_nanos(8 * cost_bytes as u64 * (members as u64 - 1));
+                assert!(
+                    work <= pause_after(cost_bytes, members) / 400,
+                    "{members} members, {cost_bytes} bytes"
+                );
+            }
+        }
     }
 }

@@ -18,9 +18,31 @@ use larder_store::value::digest::of_bytes;
 const KEYS_PER_STEP: usize = 16;
 /// Cost of a slot, in keys, beyond which it is compared in samples.
 const SMALL_SLOT_KEYS_MAX: usize = 8_192;
-/// Bounds of one comparison: about 8 ms of CPU time on each node.
+/// Bounds of one comparison, which reads about 16 MB at most.
 const SLOTS_MAX: usize = 512;
 const KEYS_MAX: usize = 32_768;
+
+/// The checksums of some slots or keys, in their order.
+#[derive(Debug, Default)]
+pub struct Checksums {
+    pub sums: Vec<u64>,
+    /// What they have cost together; see [`SlotChecksum::cost_bytes`].
+    pub cost_bytes: usize,
+}
+
+impl Checksums {
+    /// Runs the remaining steps of a checksum in a slot, and appends it.
+    async fn complete(&mut self, hub: &Hub, slot: Slot, mut checksum: SlotChecksum) {
+        while !checksum.is_complete() {
+            with_db(hub, slot, |db| checksum.step(db, hub.clock.wall_ms())).await;
+            if checksum.sum != 0 || !checksum.is_complete() {
+                yield_to_others().await;
+            }
+        }
+        self.sums.push(checksum.sum);
+        self.cost_bytes += checksum.cost_bytes;
+    }
+}
 
 /// Seed of the digests that a primary asks for. It differs between processes, so no collision
 /// lasts.
@@ -32,12 +54,16 @@ pub(crate) fn digest_seed(id: NodeId, incarnation: u64) -> u64 {
 /// invalid request.
 pub async fn respond(hub: &Hub, request: &RpcRequest) -> Option<RpcResponse> {
     Some(match request {
-        RpcRequest::Checksums { slots, seed } => {
-            RpcResponse::Checksums(checksums(hub, &SlotSet::from_ranges(slots), *seed).await)
-        }
-        RpcRequest::KeyChecksums { slot, names, seed } => {
-            RpcResponse::Checksums(key_checksums(hub, Slot::new(*slot)?, names, *seed).await)
-        }
+        RpcRequest::Checksums { slots, seed } => RpcResponse::Checksums(
+            checksums(hub, &SlotSet::from_ranges(slots), *seed)
+                .await
+                .sums,
+        ),
+        RpcRequest::KeyChecksums { slot, names, seed } => RpcResponse::Checksums(
+            key_checksums(hub, Slot::new(*slot)?, names, *seed)
+                .await
+                .sums,
+        ),
         RpcRequest::SampleKeys { slot, from } => {
             let mut names = Vec::new();
             let next = sample_keys(
@@ -92,19 +118,19 @@ fn cost(hub: &Hub, slot: Slot) -> usize {
 }
 
 /// The checksum of each slot. It is meaningless for a slot that changes during the call.
-pub(crate) async fn checksums(hub: &Hub, slots: &SlotSet, seed: u64) -> Vec<u64> {
-    let mut sums = Vec::new();
+pub(crate) async fn checksums(hub: &Hub, slots: &SlotSet, seed: u64) -> Checksums {
+    let mut all = Checksums::default();
     for slot in slots.iter().collect::<Vec<Slot>>() {
         let checksum = SlotChecksum::new(hub.keyspace.shard_map().slot_in_shard(slot), seed);
-        sums.push(complete(hub, slot, checksum).await);
+        all.complete(hub, slot, checksum).await;
     }
-    sums
+    all
 }
 
 /// The checksum of each of these keys of a slot. It is meaningless for a key that changes during
 /// the call.
-pub async fn key_checksums(hub: &Hub, slot: Slot, names: &[Vec<u8>], seed: u64) -> Vec<u64> {
-    let mut sums = Vec::new();
+pub async fn key_checksums(hub: &Hub, slot: Slot, names: &[Vec<u8>], seed: u64) -> Checksums {
+    let mut all = Checksums::default();
     for names in names.chunks(KEYS_PER_STEP) {
         let now_ms = hub.clock.wall_ms();
         let begin = |db: &mut Db| {
@@ -115,11 +141,11 @@ pub async fn key_checksums(hub: &Hub, slot: Slot, names: &[Vec<u8>], seed: u64) 
         };
         let checksums: Vec<SlotChecksum> = with_db(hub, slot, begin).await;
         for checksum in checksums {
-            sums.push(complete(hub, slot, checksum).await);
+            all.complete(hub, slot, checksum).await;
         }
         yield_to_others().await;
     }
-    sums
+    all
 }
 
 /// Appends the names of the next keys of a slot. Returns the position of the next sample, or `None`
@@ -148,15 +174,4 @@ pub(crate) async fn with_db<R>(hub: &Hub, slot: Slot, with: impl FnOnce(&mut Db)
         }
         sleep(LOCK_WAIT).await;
     }
-}
-
-/// Runs the remaining steps of a checksum in a slot.
-async fn complete(hub: &Hub, slot: Slot, mut checksum: SlotChecksum) -> u64 {
-    while !checksum.is_complete() {
-        with_db(hub, slot, |db| checksum.step(db, hub.clock.wall_ms())).await;
-        if checksum.sum != 0 || !checksum.is_complete() {
-            yield_to_others().await;
-        }
-    }
-    checksum.sum
 }

@@ -157,7 +157,7 @@ impl Repair {
                 seed,
             })
             .await?;
-        let own = checksums(self.node.hub(), &small, seed).await;
+        let own = checksums(self.node.hub(), &small, seed).await.sums;
         let differing = small
             .iter()
             .zip(own.into_iter().zip(theirs))
@@ -218,7 +218,7 @@ impl Repair {
             seed,
         };
         let theirs = self.call_for_checksums(&request).await?;
-        let own = key_checksums(&hub, slot, &names, seed).await;
+        let own = key_checksums(&hub, slot, &names, seed).await.sums;
         for (name, (own, theirs)) in names.iter().zip(own.into_iter().zip(theirs)) {
             if own != theirs {
                 // The log gets the present state of the key, so a write since the checksum does no

@@ -5,6 +5,9 @@
 //!
 //! The checksum of a slot reads a large value or a stream in several steps, which bounds the time
 //! under the lock. Slots with many keys are compared in samples, key by key.
+//!
+//! A checksum counts its *cost*: the plain bytes that it reads, and a surcharge for each step,
+//! entry and element. That does not depend on the compression, so both nodes have the same.
 
 use crate::attributes::Freshness;
 use crate::db::Db;
@@ -14,15 +17,20 @@ use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
 use crate::table::{EntryTable, ValueBuffer};
 use crate::value::ValueRef;
-use crate::value::digest::{StepwiseDigest, content_bytes, of_bytes, of_value};
+use crate::value::digest::{ELEMENT_COST_BYTES, StepwiseDigest, content_bytes, of_bytes, of_value};
 
 /// Largest value whose content is read in one step: about 100 µs.
 const CONTENT_BYTES_MAX: usize = 256 * 1024;
 const ELEMENTS_MAX: usize = 2048;
 /// Approximate entries of one step.
 const ENTRIES_PER_STEP: usize = 16;
-/// In the cost of a comparison, an entry counts as one key more for each time that it has this many
-/// bytes.
+/// Cost of a step beyond its entries: the lock, and the yield to other threads.
+const STEP_COST_BYTES: usize = 1024;
+/// Cost of an entry beyond its name and its value: the cache misses, and the start of a
+/// decompression.
+const ENTRY_COST_BYTES: usize = 256;
+/// In the size of a sample or a batch, an entry counts as one key more for each time that it has
+/// this many bytes.
 pub const KEY_BYTES: usize = 512;
 /// Approximate cost of a sample, in keys. Its names are listed in some 200 µs.
 const SAMPLE_KEYS: usize = 2048;
@@ -49,8 +57,13 @@ enum EntryDigest {
 }
 
 impl EntryDigest {
-    /// Digest of an entry; `None` if it has expired or is damaged.
-    fn of(table: &EntryTable, handle: Handle, seed: u64, now_ms: u64) -> Option<Self> {
+    /// Digest of an entry, and the cost of reading it in bytes; `None` if it has expired or is
+    /// damaged.
+    fn of(table: &EntryTable, handle: Handle, seed: u64, now_ms: u64) -> Option<(Self, usize)> {
+        if table.freshness(handle, now_ms) == Freshness::Expired {
+            return None;
+        }
+
         let key = table.key(handle);
         let mut buffer = ValueBuffer::default();
         let value = table.plain_value(handle, &mut buffer)?;
@@ -59,9 +72,6 @@ impl EntryDigest {
             attributes,
             ..
         } = table.metadata(handle);
-        if table.freshness(handle, now_ms) == Freshness::Expired {
-            return None;
-        }
         let (length, is_short) = match value {
             ValueRef::Str(bytes) => (bytes.len(), true),
             ValueRef::List(list) => (list.len(), list.len() <= ELEMENTS_MAX),
@@ -70,7 +80,15 @@ impl EntryDigest {
             ValueRef::Hash(hash) => (hash.len(now_ms), hash.len(now_ms) <= ELEMENTS_MAX),
             ValueRef::Stream(stream) => (stream.entries().length() as usize, false),
         };
-        let has_content = is_short && content_bytes(value, now_ms) <= CONTENT_BYTES_MAX;
+        let short_bytes = is_short.then(|| content_bytes(value, now_ms));
+        let read_bytes = short_bytes.filter(|bytes| *bytes <= CONTENT_BYTES_MAX);
+        let has_content = read_bytes.is_some();
+
+        let mut cost_bytes = key.len() + attributes.as_bytes().len() + read_bytes.unwrap_or(0);
+        if is_short && !matches!(value, ValueRef::Str(_)) {
+            cost_bytes += length * ELEMENT_COST_BYTES;
+        }
+
         let mut content = if has_content {
             of_value(value, seed, now_ms)
         } else {
@@ -84,11 +102,12 @@ impl EntryDigest {
             content ^ u64::from(expires_at_ms.is_some()),
             &key[..key.len().min(INLINE_KEY_MAX)],
         );
-        Some(if has_content {
+        let digest = if has_content {
             Self::Whole(digest)
         } else {
             Self::WithoutContent(digest, length)
-        })
+        };
+        Some((digest, cost_bytes))
     }
 }
 
@@ -102,6 +121,8 @@ pub struct SlotChecksum {
     /// Keys of the last step whose content has yet to be read.
     large: Vec<(Vec<u8>, StepwiseDigest)>,
     pub sum: u64,
+    /// The cost until now; see the module.
+    pub cost_bytes: usize,
 }
 
 impl SlotChecksum {
@@ -113,6 +134,7 @@ impl SlotChecksum {
             next: Some(ScanPosition::default()),
             large: Vec::new(),
             sum: 0,
+            cost_bytes: 0,
         }
     }
 
@@ -138,11 +160,16 @@ impl SlotChecksum {
     /// Adds some entries of the slot, or a part of a large value.
     pub fn step(&mut self, db: &Db, now_ms: u64) {
         let table = &db.table;
+        self.cost_bytes += STEP_COST_BYTES;
         if let Some((name, mut digest)) = self.large.pop() {
+            let mut has_more = false;
             if let Some(handle) = table.peek(&table.shard_map.key(&name))
                 && let Some(value) = table.plain_value(handle, &mut ValueBuffer::default())
-                && digest.add_part(value, now_ms)
             {
+                has_more = digest.add_part(value, now_ms);
+                self.cost_bytes += digest.part_cost_bytes();
+            }
+            if has_more {
                 self.large.push((name, digest));
             } else {
                 self.sum = self.sum.wrapping_add(digest.sum);
@@ -160,10 +187,15 @@ impl SlotChecksum {
     }
 
     fn add_entry(&mut self, table: &EntryTable, handle: Handle, now_ms: u64) {
-        let digest = match EntryDigest::of(table, handle, self.seed, now_ms) {
-            None => return,
-            Some(EntryDigest::Whole(digest)) => digest,
-            Some(EntryDigest::WithoutContent(digest, length)) => {
+        self.cost_bytes += ENTRY_COST_BYTES;
+        let Some((digest, cost_bytes)) = EntryDigest::of(table, handle, self.seed, now_ms) else {
+            return;
+        };
+        self.cost_bytes += cost_bytes;
+
+        let digest = match digest {
+            EntryDigest::Whole(digest) => digest,
+            EntryDigest::WithoutContent(digest, length) => {
                 self.large.push((
                     table.key(handle).to_vec(),
                     StepwiseDigest::new(digest, length),

@@ -11,7 +11,7 @@ use crate::value::stream::id::StreamId;
 /// many count.
 const PART_BYTES: usize = 128 * 1024;
 /// Cost of an element beyond its bytes.
-const ELEMENT_COST_BYTES: usize = 128;
+pub(crate) const ELEMENT_COST_BYTES: usize = 128;
 /// Elements that a part takes from a hash table at a time.
 const SCANNED_ELEMENTS: usize = 16;
 
@@ -149,6 +149,11 @@ impl StepwiseDigest {
             bytes: 0,
             sum: 0,
         }
+    }
+
+    /// The cost of the last part in bytes, with [`ELEMENT_COST_BYTES`] for each element.
+    pub(crate) fn part_cost_bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Adds the next part of the value. Returns whether more parts follow.

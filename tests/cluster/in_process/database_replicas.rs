@@ -14,7 +14,7 @@ use larder::store::transfer::digest::SlotChecksum;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-use crate::in_process::replicas::{LIMIT, Pair, eventually, run};
+use crate::in_process::replicas::{LIMIT, Pair, eventually, expect_long_pause, run};
 use support::embedded::EmbeddedServer;
 
 /// Keys or elements that one command of a test writes.
@@ -341,6 +341,21 @@ fn a_burst_of_writes_during_a_copy_pauses_no_client() {
             database.replica.hub().keyspace.purge_slot(database.slot, 1),
             "a copy is dropped in one step"
         );
+    });
+}
+
+/// The list takes little memory, but each element has its cost.
+#[test]
+fn a_long_list_lengthens_the_pause_of_the_comparison() {
+    run(async {
+        let pair = Pair::new().await;
+        let mut database = Database::new(&pair, 1).await;
+        for first in (0..60_000).step_by(BATCH) {
+            database.send_batch("RPUSH list", "#", first);
+        }
+        database.replicated().await;
+
+        expect_long_pause(&database.primary).await;
     });
 }
 

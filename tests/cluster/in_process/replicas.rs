@@ -345,6 +345,38 @@ fn a_diverged_replica_is_reported_and_repaired() {
     });
 }
 
+/// Runs rounds of the comparison without their pauses, until one asks for twice the pause of an
+/// empty cache.
+pub async fn expect_long_pause(primary: &Node) {
+    let mut rounds = anti_entropy::Rounds::new(primary);
+    let comparing = async { while rounds.run_next().await < Duration::from_secs(8) {} };
+    timeout(LIMIT, comparing).await.expect("a longer pause");
+}
+
+#[test]
+fn a_large_value_lengthens_the_pause_of_the_comparison() {
+    run(async {
+        let mut pair = Pair::new().await;
+        pair.write("key", 100);
+        let keyspace = &pair.nodes[0].hub().keyspace;
+        let (name, value) = pair.keys.iter_mut().next().expect("a key");
+        *value = "v".repeat(8 << 20);
+        let key = keyspace.shard_map().key(name.as_bytes());
+        let large = NewString {
+            bytes: value.as_bytes(),
+            raw: false,
+        };
+        keyspace
+            .with_slot(key.slot, |db, _| {
+                db.set_string(&key, db.peek(&key), large, ExpiryUpdate::Clear, 0)
+            })
+            .expect("room");
+        pair.wait_until_equal().await;
+
+        expect_long_pause(&pair.nodes[0]).await;
+    });
+}
+
 /// By the later slot table, the replica may own slots with the keys of its copies.
 #[test]
 fn a_replica_drops_no_copies_before_it_has_the_slot_table() {

@@ -162,7 +162,7 @@ fn copies_of_keys_and_their_checksums_are_frozen() {
             .apply(&hub.keyspace, bytes, hub.clock.wall_ms())
             .ok()?;
         hub.keyspace.show_slots([slot]);
-        let checksum = block_on(key_checksums(hub, slot, &[key.to_vec()], 1))[0];
+        let checksum = block_on(key_checksums(hub, slot, &[key.to_vec()], 1)).sums[0];
         let description = describe_key(str::from_utf8(key).ok()?, |line| target.line(line));
         Some(format!("{description}, checksum {checksum}"))
     });
