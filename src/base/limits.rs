@@ -76,9 +76,9 @@ pub const BATCHING_REQUEST_MAX_BYTES: usize = 512;
 pub const BATCHING_REQUESTS_MIN: usize = 3;
 /// Reads after which the worker checks again whether requests arrive together.
 pub const BATCHING_RETRY_READS: u32 = 31;
-/// Highest value of `Config::backlog_bytes`.
-pub const BACKLOG_MAX_BYTES: usize = 16 * 1024 * 1024;
-/// A client that writes its pipeline before it reads the replies blocks when this backlog is full.
+/// Highest value of `Config::backpressure_bytes`.
+pub const BACKPRESSURE_MAX_BYTES: usize = 16 * 1024 * 1024;
+/// A client that writes its pipeline before it reads the replies blocks at this bound.
 /// If then neither side makes progress for this long, the server reads the rest of the pipeline.
 pub const DEADLOCK_MS: u64 = 1000;
 /// Unsent replies above which nothing is read from a client that has not authenticated. Otherwise
@@ -120,7 +120,7 @@ pub const CLIENT_CHECK_SLICES: usize = 10;
 const _: () = assert!(
     READ_MIN_BYTES <= READ_GROWTH_BYTES
         && READ_GROWTH_BYTES <= READ_BYTES
-        && READ_BYTES <= BACKLOG_MAX_BYTES
+        && READ_BYTES <= BACKPRESSURE_MAX_BYTES
 );
 /// Concurrent connections to the HTTP port. A further one displaces the oldest.
 pub const HTTP_CONNECTIONS_MAX: usize = 128;

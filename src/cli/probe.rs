@@ -70,9 +70,9 @@ fn status_reply(connection: &mut ServerConnection, words: &[&str]) -> anyhow::Re
     })
 }
 
-fn line(stream: &mut impl BufRead) -> anyhow::Result<String> {
+fn line(socket: &mut impl BufRead) -> anyhow::Result<String> {
     let mut line = Vec::new();
-    let read = stream.take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
+    let read = socket.take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
     read.context("no reply from the server")?;
     if line.is_empty() {
         bail!("the server closed the connection");
@@ -109,27 +109,27 @@ fn check_primary_link(info: &Fields) -> anyhow::Result<()> {
 
 /// Checks `/readyz`. A closed port is healthy, because the page may be disabled.
 fn check_ready(endpoint: &Endpoint, timeout: Duration) -> anyhow::Result<()> {
-    let Ok(stream) = endpoint.connect(timeout) else {
+    let Ok(socket) = endpoint.connect(timeout) else {
         return Ok(());
     };
-    let mut stream = BufReader::new(stream);
+    let mut socket = BufReader::new(socket);
     let request = format!("GET /readyz HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n");
-    let sent = stream.get_mut().write_all(request.as_bytes());
+    let sent = socket.get_mut().write_all(request.as_bytes());
     sent.with_context(|| format!("cannot request /readyz from {endpoint}"))?;
-    let status = line(&mut stream)?;
+    let status = line(&mut socket)?;
     if status.split(' ').nth(1) == Some("200") {
         return Ok(());
     }
     Err(anyhow!(
         "the server is not ready: {}",
-        reason(&mut stream).unwrap_or(status)
+        reason(&mut socket).unwrap_or(status)
     ))
 }
 
 /// The reason in the body of the response.
-fn reason(stream: &mut impl BufRead) -> Option<String> {
+fn reason(socket: &mut impl BufRead) -> Option<String> {
     let mut body = String::new();
-    stream.take(LINE_BYTES_MAX).read_to_string(&mut body).ok()?;
+    socket.take(LINE_BYTES_MAX).read_to_string(&mut body).ok()?;
     let (_, body) = body.split_once("\r\n\r\n")?;
     let why = body.strip_prefix("not ready: ")?.trim();
     Some(why.to_owned())
@@ -147,15 +147,15 @@ mod tests {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
         let port = listener.local_addr().expect("an address").port();
         std::thread::spawn(move || {
-            let Ok((mut stream, _)) = listener.accept() else {
+            let Ok((mut socket, _)) = listener.accept() else {
                 return;
             };
             let mut request = [0; 512];
-            let _ = stream.read(&mut request);
-            let _ = stream.write_all(reply.as_bytes());
+            let _ = socket.read(&mut request);
+            let _ = socket.write_all(reply.as_bytes());
             // Later requests must not meet a closed socket.
-            let _ = stream.shutdown(Shutdown::Write);
-            let _ = stream.read_to_end(&mut Vec::new());
+            let _ = socket.shutdown(Shutdown::Write);
+            let _ = socket.read_to_end(&mut Vec::new());
         });
         port
     }

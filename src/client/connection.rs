@@ -9,7 +9,7 @@ use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::decode::decode;
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::endpoint::{ByteStream, ServerTarget};
+use crate::endpoint::{BlockingSocket, ServerTarget};
 use crate::tls;
 use larder_resp::args::OwnedArgs;
 use larder_resp::reply_framing::{ReplyFramer, is_nesting_within};
@@ -36,7 +36,7 @@ pub type Fields = HashMap<String, String>;
 
 /// A blocking connection to a client port. As a reader, it gives the bytes after the last reply.
 pub struct ServerConnection {
-    stream: Box<dyn ByteStream>,
+    socket: Box<dyn BlockingSocket>,
     /// It keeps its length between reads, so that a read need not zero its space again.
     received: Vec<u8>,
     /// Bytes of `received` that were used.
@@ -59,9 +59,9 @@ impl ServerConnection {
 
     /// Connects, and sends nothing.
     pub fn open_without_login(target: &ServerTarget) -> anyhow::Result<Self> {
-        let stream = target.endpoint.connect(target.timeout)?;
+        let socket = target.endpoint.connect(target.timeout)?;
         Ok(Self {
-            stream,
+            socket,
             received: Vec::new(),
             used: 0,
             filled: 0,
@@ -128,9 +128,9 @@ impl ServerConnection {
     /// Sends encoded requests.
     pub fn send(&mut self, requests: &[u8]) -> anyhow::Result<()> {
         let sent = self
-            .stream
+            .socket
             .write_all(requests)
-            .and_then(|()| self.stream.flush());
+            .and_then(|()| self.socket.flush());
         sent.context("cannot send to the server")
     }
 
@@ -204,14 +204,14 @@ impl ServerConnection {
         if self.received.len() < end {
             self.received.resize(end, 0);
         }
-        let read = self.stream.read(&mut self.received[self.filled..end])?;
+        let read = self.socket.read(&mut self.received[self.filled..end])?;
         self.filled += read;
         Ok(read)
     }
 
     /// Turns this into a connection that never waits.
     pub fn into_duplex(self) -> anyhow::Result<Duplex> {
-        self.stream.stop_blocking()?;
+        self.socket.stop_blocking()?;
         Ok(Duplex(self))
     }
 
@@ -224,14 +224,14 @@ impl ServerConnection {
 
     /// Sets the time after which a read fails.
     pub fn limit_reads(&self, timeout: Duration) -> anyhow::Result<()> {
-        Ok(self.stream.limit_reads(timeout)?)
+        Ok(self.socket.limit_reads(timeout)?)
     }
 }
 
 impl Read for ServerConnection {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match &self.received[self.used..self.filled] {
-            [] => self.stream.read(buffer),
+            [] => self.socket.read(buffer),
             mut unused => {
                 let read = unused.read(buffer)?;
                 self.used += read;
@@ -241,7 +241,7 @@ impl Read for ServerConnection {
     }
 }
 
-/// A connection that never waits, for a stream of requests of any length. A server stops reading
+/// A connection that never waits, for any number of requests. A server stops reading
 /// while its replies are not read, so a client that waited in a write would wait for ever.
 pub struct Duplex(ServerConnection);
 
@@ -249,12 +249,12 @@ impl Duplex {
     /// Sends as many of these bytes as the socket takes now, and returns their number. With TLS, a
     /// later call sends the last of them, so call it without bytes, too.
     pub fn send_some(&mut self, bytes: &[u8]) -> anyhow::Result<usize> {
-        let stream = &mut self.0.stream;
-        match stream.flush().and_then(|()| {
+        let socket = &mut self.0.socket;
+        match socket.flush().and_then(|()| {
             if bytes.is_empty() {
                 Ok(0)
             } else {
-                stream.write(bytes)
+                socket.write(bytes)
             }
         }) {
             Err(error)

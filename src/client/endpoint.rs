@@ -13,7 +13,7 @@ use rustls::{ClientConnection, StreamOwned};
 use url::Url;
 
 use crate::dns::resolve_blocking;
-use crate::tls::{self, TlsStream};
+use crate::tls::{self, TlsSocket};
 use larder_config::tls::TlsFiles;
 
 /// The port of a URL that names none.
@@ -175,7 +175,7 @@ fn unescape(text: &str) -> Option<String> {
 }
 
 /// A blocking socket.
-pub trait ByteStream: Read + Write + Send {
+pub trait BlockingSocket: Read + Write + Send {
     /// Sets the time after which a read fails.
     ///
     /// # Errors
@@ -189,7 +189,7 @@ pub trait ByteStream: Read + Write + Send {
     fn stop_blocking(&self) -> io::Result<()>;
 }
 
-impl ByteStream for TcpStream {
+impl BlockingSocket for TcpStream {
     fn limit_reads(&self, timeout: Duration) -> io::Result<()> {
         self.set_read_timeout(Some(timeout))
     }
@@ -199,7 +199,7 @@ impl ByteStream for TcpStream {
     }
 }
 
-impl ByteStream for UnixStream {
+impl BlockingSocket for UnixStream {
     fn limit_reads(&self, timeout: Duration) -> io::Result<()> {
         self.set_read_timeout(Some(timeout))
     }
@@ -209,7 +209,7 @@ impl ByteStream for UnixStream {
     }
 }
 
-impl ByteStream for TlsStream {
+impl BlockingSocket for TlsSocket {
     fn limit_reads(&self, timeout: Duration) -> io::Result<()> {
         self.0.sock.limit_reads(timeout)
     }
@@ -224,38 +224,38 @@ impl Endpoint {
     ///
     /// # Errors
     /// One line for the user.
-    pub fn connect(&self, timeout: Duration) -> anyhow::Result<Box<dyn ByteStream>> {
-        let stream: io::Result<Box<dyn ByteStream>> = match self {
+    pub fn connect(&self, timeout: Duration) -> anyhow::Result<Box<dyn BlockingSocket>> {
+        let socket: io::Result<Box<dyn BlockingSocket>> = match self {
             Self::Tcp(host, port) => {
-                connect_tcp(host, *port, timeout).map(|stream| Box::new(stream) as _)
+                connect_tcp(host, *port, timeout).map(|socket| Box::new(socket) as _)
             }
             Self::Tls(host, port, files) => {
                 connect_tls(host, *port, timeout, tls::session(host, files.as_deref())?)
             }
-            Self::Unix(path) => UnixStream::connect(path).and_then(|stream| {
-                stream
+            Self::Unix(path) => UnixStream::connect(path).and_then(|socket| {
+                socket
                     .set_write_timeout(Some(timeout))
-                    .map(|()| Box::new(stream) as _)
+                    .map(|()| Box::new(socket) as _)
             }),
         };
-        let stream = stream.and_then(|stream| stream.limit_reads(timeout).map(|()| stream));
-        stream.with_context(|| format!("cannot connect to {self}"))
+        let socket = socket.and_then(|socket| socket.limit_reads(timeout).map(|()| socket));
+        socket.with_context(|| format!("cannot connect to {self}"))
     }
 }
 
 fn connect_tcp(host: &str, port: u16, timeout: Duration) -> io::Result<TcpStream> {
-    let mut stream = Err(io::Error::other("no address"));
+    let mut socket = Err(io::Error::other("no address"));
     for address in resolve_blocking(host).map_err(io::Error::other)? {
-        stream = TcpStream::connect_timeout(&SocketAddr::new(address, port), timeout);
-        if stream.is_ok() {
+        socket = TcpStream::connect_timeout(&SocketAddr::new(address, port), timeout);
+        if socket.is_ok() {
             break;
         }
     }
-    let stream = stream?;
-    stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(timeout))?;
-    stream.set_write_timeout(Some(timeout))?;
-    Ok(stream)
+    let socket = socket?;
+    socket.set_nodelay(true)?;
+    socket.set_read_timeout(Some(timeout))?;
+    socket.set_write_timeout(Some(timeout))?;
+    Ok(socket)
 }
 
 fn connect_tls(
@@ -263,12 +263,12 @@ fn connect_tls(
     port: u16,
     timeout: Duration,
     mut session: ClientConnection,
-) -> io::Result<Box<dyn ByteStream>> {
-    let mut stream = connect_tcp(host, port, timeout)?;
+) -> io::Result<Box<dyn BlockingSocket>> {
+    let mut socket = connect_tcp(host, port, timeout)?;
     session
-        .complete_io(&mut stream)
+        .complete_io(&mut socket)
         .map_err(|why| io::Error::other(format!("{why}{}", tls::advice(&why))))?;
-    Ok(Box::new(TlsStream(StreamOwned::new(session, stream))))
+    Ok(Box::new(TlsSocket(StreamOwned::new(session, socket))))
 }
 
 #[cfg(test)]

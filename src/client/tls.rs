@@ -109,9 +109,9 @@ pub(super) fn advice(error: &io::Error) -> String {
 }
 
 /// A socket with a TLS session whose handshake is complete.
-pub(super) struct TlsStream(pub StreamOwned<ClientConnection, TcpStream>);
+pub(super) struct TlsSocket(pub StreamOwned<ClientConnection, TcpStream>);
 
-impl Read for TlsStream {
+impl Read for TlsSocket {
     /// rustls's own method writes pending bytes first. It would hold back replies while the server
     /// does not read.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -128,7 +128,7 @@ impl Read for TlsStream {
     }
 }
 
-impl Write for TlsStream {
+impl Write for TlsSocket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.write(bytes)
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::forecast::{SPREAD_OVER_ZONES, missing_voters};
 use super::id::NodeId;
 use crate::slot_set::SlotSet;
-use crate::slot_table::links::BrokenLink;
+use crate::slot_table::paths::BrokenPath;
 use crate::slot_table::{Member, SlotTable};
 use larder_base::sort::ColdSort;
 use larder_base::text::{counted, counted_with_verb};
@@ -303,15 +303,15 @@ pub fn sickness(member: &Member) -> Option<String> {
     ))
 }
 
-/// The health status that broken links give the node `own`, if there are any. It is `down` while a
+/// The health status that broken paths give the node `own`, if there are any. It is `down` while a
 /// gateway fails for some slots, except that a node which has stepped aside counts only in its own
 /// health status.
-pub fn assess_links(table: &SlotTable, own: NodeId) -> Option<Health> {
-    let links = table.broken_links();
+pub fn assess_paths(table: &SlotTable, own: NodeId) -> Option<Health> {
+    let paths = table.broken_paths();
     let mut phrases = Vec::new();
     let mut ports = Vec::new();
-    for BrokenLink { from, to, .. } in &links {
-        if !table.is_link_broken(to.id, from.id) {
+    for BrokenPath { from, to, .. } in &paths {
+        if !table.is_path_broken(to.id, from.id) {
             phrases.push(format!("{} cannot reach {}", from.name, to.name));
         } else if (&from.name, from.id) < (&to.name, to.id) {
             phrases.push(format!(
@@ -329,7 +329,7 @@ pub fn assess_links(table: &SlotTable, own: NodeId) -> Option<Health> {
     let counts = |member: &&Member| {
         (member.share() > 0 || member.id == own) && table.is_gateway_cut_off(member.id)
     };
-    let failing: Vec<&Member> = links.iter().map(|link| link.from).filter(counts).collect();
+    let failing: Vec<&Member> = paths.iter().map(|path| path.from).filter(counts).collect();
     let mut slots = SlotSet::default();
     for member in &failing {
         slots = slots.union(&table.slots_cut_off_from(member.id));
@@ -364,7 +364,7 @@ fn listed(mut texts: Vec<String>, separator: &str) -> Option<String> {
 }
 
 /// A sentence on the selected members, which are not up. One that the table lists as present may
-/// run behind a broken link.
+/// run behind a broken path.
 fn failures(seen: &Observations<'_>, is_selected: impl Fn(&Member) -> bool) -> Option<String> {
     let absent = names(seen, |member| is_selected(member) && !member.is_present());
     let silent = names(seen, |member| is_selected(member) && member.is_present());

@@ -247,7 +247,7 @@ pub fn hand_overs(
             .get(usize::from(range.target))
             .map(|target| target.id);
         let replicas = table.in_sync(range.start).filter(|replica| {
-            replica.accepts_slots() && !table.is_link_broken(primary.id, replica.id)
+            replica.accepts_slots() && !table.is_path_broken(primary.id, replica.id)
         });
         let fit = replicas.filter(|replica| is_urgent || Some(replica.id) == target);
         let Some(successor) = fit.min_by_key(|replica| Some(replica.id) != target) else {

@@ -22,8 +22,8 @@ use crate::types::{
 use larder_base::budget::Budget;
 use larder_base::format::FormatLevels;
 use larder_base::limits::{
-    BACKLOG_MAX_BYTES, BULK_LIMIT_MIN, CLUSTER_HASH_SHARDS_MAX, CLUSTER_NODES_MAX, DATABASES_MAX,
-    READ_BYTES, SHARDS_MAX,
+    BACKPRESSURE_MAX_BYTES, BULK_LIMIT_MIN, CLUSTER_HASH_SHARDS_MAX, CLUSTER_NODES_MAX,
+    DATABASES_MAX, READ_BYTES, SHARDS_MAX,
 };
 use larder_base::rules::definition::RuleDefinitions;
 use larder_base::version::{REDIS_VERSION, RedisVersion};
@@ -614,10 +614,10 @@ impl Config {
     /// The bytes that may wait before backpressure begins: the unexecuted input of a client, its
     /// forwarded requests, and those on one link. They stay far below `maxmemory-clients`, so that
     /// a long pipeline is slowed and not evicted.
-    pub fn backlog_bytes(&self) -> usize {
+    pub fn backpressure_bytes(&self) -> usize {
         match self.shared_limit_bytes() as usize {
-            0 => BACKLOG_MAX_BYTES,
-            bytes => bytes.clamp(READ_BYTES, BACKLOG_MAX_BYTES),
+            0 => BACKPRESSURE_MAX_BYTES,
+            bytes => bytes.clamp(READ_BYTES, BACKPRESSURE_MAX_BYTES),
         }
     }
 

@@ -117,15 +117,15 @@ impl Feed {
 
     /// Passes on invalidations until the connection is lost or not needed any more.
     async fn serve(&mut self) -> io::Result<()> {
-        let mut stream = connect(&self.hub, self.address).await?;
-        stream.write_all(&self.handshake()).await?;
-        stream.flush().await?;
+        let mut socket = connect(&self.hub, self.address).await?;
+        socket.write_all(&self.handshake()).await?;
+        socket.flush().await?;
         let mut input = Vec::with_capacity(GATEWAY_READ_BYTES);
         let mut ticks = interval(GATEWAY_TICK);
         let mut heard_at = self.hub.clock.mono_time();
         loop {
             tokio::select! {
-                read = stream.read_buf(&mut input) => {
+                read = socket.read_buf(&mut input) => {
                     if read? == 0 {
                         return Err(io::ErrorKind::UnexpectedEof.into());
                     }
@@ -147,8 +147,8 @@ impl Feed {
                         self.invalidate_all().await;
                     }
                     // The reply shows that the other node is still there.
-                    stream.write_all(PING).await?;
-                    stream.flush().await?;
+                    socket.write_all(PING).await?;
+                    socket.flush().await?;
                 }
             }
         }

@@ -200,7 +200,7 @@ impl UpstreamPool {
         let is_cut_off = !hub.may_forward_writes(lease != LeaseState::GivenUp);
 
         let is_usable = |upstream: &Upstream| {
-            // A member behind a broken link answers no more than one that has left.
+            // A member behind a broken path answers no more than one that has left.
             let is_unreachable = hub.cluster.gateway_links.is_unreachable(upstream.address())
                 || is_cut_off && upstream.is_silent(now);
             let is_member =

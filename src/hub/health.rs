@@ -59,10 +59,10 @@ impl Hub {
                 (_, reason) => Some(reason),
             };
         let mut unreachable = status.unreachable(&view.table);
-        // The ends of a broken link are known to run, although this node may not hear them.
-        let links = view.table.diagnosis().broken;
+        // The ends of a broken path are known to run, although this node may not hear them.
+        let paths = view.table.diagnosis().broken;
         unreachable
-            .retain(|id| missing_lease.is_some() || !links.iter().any(|link| link.has_end(*id)));
+            .retain(|id| missing_lease.is_some() || !paths.iter().any(|path| path.has_end(*id)));
         let whole = health::assess(&Observations {
             table: &view.table,
             voters: &status.voters,
@@ -71,8 +71,8 @@ impl Hub {
             distant_voters: &status.distant_voters,
             missing_lease,
         });
-        match health::assess_links(&view.table, status.node_id) {
-            // A broken link is the cause of lesser problems, such as missing replicas.
+        match health::assess_paths(&view.table, status.node_id) {
+            // A broken path is the cause of lesser problems, such as missing replicas.
             Some(broken) if whole.status != HealthStatus::Down => Health {
                 survivable_failures: whole.survivable_failures,
                 ..broken

@@ -13,7 +13,7 @@ pub struct NotReady(pub String);
 /// A server is not ready while it loads a snapshot or shuts down. A cluster node is not ready
 /// before it has received its share of the slots for the first time, without a lease, and while it
 /// drains. So a rolling update waits for the keys, the voters and the replicas of all slots. A
-/// gateway is not ready either while a broken link keeps it from serving all slots, nor is a node
+/// gateway is not ready either while a broken path keeps it from serving all slots, nor is a node
 /// that has stepped aside because it is slow.
 pub fn readiness(hub: &Hub) -> Result<(), NotReady> {
     if hub.shutdown_signal.requested().is_some() {

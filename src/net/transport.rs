@@ -9,18 +9,18 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// A stream of bytes on any network.
-pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send + Any {}
+/// A socket of any network.
+pub trait AsyncSocket: AsyncRead + AsyncWrite + Unpin + Send + Any {}
 
-impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> ByteStream for T {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> AsyncSocket for T {}
 
 /// The TCP socket below TLS or the encryption of a link. It can move to another thread's reactor
 /// while the session stays.
 pub enum Transport {
     Detached(std::net::TcpStream),
     Registered(TcpStream),
-    /// A stream of a simulated network, which needs no reactor.
-    Simulated(Box<dyn ByteStream>),
+    /// A socket of a simulated network, which needs no reactor.
+    Simulated(Box<dyn AsyncSocket>),
     /// A move has failed.
     Closed,
 }
@@ -45,10 +45,10 @@ impl Transport {
         }
     }
 
-    fn socket(self: Pin<&mut Self>) -> io::Result<Pin<&mut dyn ByteStream>> {
+    fn socket(self: Pin<&mut Self>) -> io::Result<Pin<&mut dyn AsyncSocket>> {
         match self.get_mut() {
             Self::Registered(socket) => Ok(Pin::new(socket)),
-            Self::Simulated(stream) => Ok(Pin::new(&mut **stream)),
+            Self::Simulated(socket) => Ok(Pin::new(&mut **socket)),
             _ => Err(io::ErrorKind::NotConnected.into()),
         }
     }

@@ -213,7 +213,7 @@ async fn handle_request(
             node.suspicions().add_of_other(&suspects);
             RpcResponse::Done
         }
-        RpcRequest::ReportLinks(report) => probes::answer_report(node, from, report).await,
+        RpcRequest::ReportPaths(report) => probes::answer_report(node, from, report).await,
         RpcRequest::EventDemand(notice) => {
             node.event_receivers()
                 .lock()

@@ -19,7 +19,7 @@ use larder_hub::cluster::NodeState;
 use larder_hub::events::key_estimates::KeyEstimates;
 use larder_hub::events::losses::LossWatch;
 use larder_hub::events::slots::SlotWatch;
-use larder_hub::events::{Event, EventKind, links, members};
+use larder_hub::events::{Event, EventKind, members, paths};
 
 /// Time between two counts of this node's keys.
 const COUNT_PERIOD: Duration = Duration::from_secs(1);
@@ -144,7 +144,7 @@ fn changes(
     };
     let mut events = members::changes(before, table, now);
     if lists_this_process(before) {
-        events.extend(links::changes(before, table, now));
+        events.extend(paths::changes(before, table, now));
         events.extend(slots.change(before, table, keys, now));
         return events;
     }

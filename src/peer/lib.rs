@@ -28,7 +28,7 @@
 //! - `table_client`: submits slot table changes to the leader, and receives new tables
 //! - `leader_hint`: the last known leader, for nodes without a vote
 //! - `reports`: fetches the reports of other nodes for the overview
-//! - `probes`, `suspicions`: measure the links to slow or unreachable members for the leader
+//! - `probes`, `suspicions`: measure the paths to slow or unreachable members for the leader
 //! - `events`: records the events of the cluster
 //! - `task_yield`: cooperative yielding during long work
 //! - `tick`: the common tick of the periodic tasks

@@ -1,4 +1,4 @@
-//! Measures the links of this node for the leader, which [decides](larder_cluster::sickness) who is
+//! Measures the paths of this node for the leader, which [decides](larder_cluster::sickness) who is
 //! sick.
 //!
 //! A slow stream or a failed connection attempt makes a node probe that peer, and the voters for
@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use crate::node::Node;
-use crate::rpc::message::{LinkReport, RpcRequest, RpcResponse};
+use crate::rpc::message::{PathReport, RpcRequest, RpcResponse};
 use crate::tick;
 use larder_base::clock::RunTime;
 use larder_base::rng::Rng;
@@ -32,7 +32,7 @@ const SERIES_MAX: usize = 4;
 /// Time limit of a probe or a report.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Size of the one probe in each round between a sick member and another one. It has no load, so
-/// small probes would not show that its link is narrow.
+/// small probes would not show that its path is narrow.
 const LOAD_BYTES: usize = 40 * 1024;
 
 /// Probes and reports as long as the node runs.
@@ -87,7 +87,7 @@ pub(crate) async fn diagnose(node: Arc<Node>) {
 }
 
 /// Answers a report as the leader, or passes it on to the leader once (R11).
-pub(crate) async fn answer_report(node: &Node, sender: NodeId, report: LinkReport) -> RpcResponse {
+pub(crate) async fn answer_report(node: &Node, sender: NodeId, report: PathReport) -> RpcResponse {
     let leader = node.consensus().status().borrow().leader;
     let finding = match leader {
         Some(leader) if leader == node.id() || sender == report.from.id => {
@@ -98,14 +98,14 @@ pub(crate) async fn answer_report(node: &Node, sender: NodeId, report: LinkRepor
     finding.map_or(RpcResponse::NotLeader(leader), RpcResponse::Finding)
 }
 
-async fn send_report(node: &Node, to: NodeId, report: LinkReport) -> Option<Finding> {
+async fn send_report(node: &Node, to: NodeId, report: PathReport) -> Option<Finding> {
     if to == node.id() {
         let table = Arc::clone(&node.consensus().table().borrow());
         let mut judge = node.judge().lock();
         return Some(judge.report(&table, report.from, &report.measurements, node.run_time()));
     }
 
-    let request = RpcRequest::ReportLinks(report);
+    let request = RpcRequest::ReportPaths(report);
     let reply = node.rpc().call(to, &request, &[], RESPONSE_TIMEOUT).await;
     match reply.ok()?.response {
         RpcResponse::Finding(finding) => Some(finding),
@@ -139,7 +139,7 @@ impl Prober<'_> {
         wanted.extend(self.named.drain(..));
         let diagnosis = table.diagnosis();
         wanted.extend(diagnosis.sick.keys().map(|sick| sick.id));
-        wanted.extend(diagnosis.broken.iter().map(|link| link.to));
+        wanted.extend(diagnosis.broken.iter().map(|path| path.to));
         if !table.present().any(|member| wanted.contains(&member.id)) {
             return false;
         }
@@ -271,7 +271,7 @@ impl Prober<'_> {
             .chain(relays)
             .find(answers)?;
 
-        let report = LinkReport {
+        let report = PathReport {
             from: self.node.process(),
             measurements,
         };

@@ -132,7 +132,7 @@ impl TableClient {
 
     /// Sends a change to the leader, or through another voter if the leader is unreachable (R11). A
     /// primary keeps its lease in that case, and its replies would wait for the leader's replicas
-    /// until the link is back.
+    /// until the path is back.
     async fn send_proposal(&self, leader: NodeId, change: &TableChange) -> Option<RpcResponse> {
         let timeout = RESPONSE_TIMEOUT;
         match self

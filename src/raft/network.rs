@@ -33,7 +33,7 @@ use crate::state_machine::RaftSnapshot;
 use crate::{RaftStorage, Timing};
 
 /// Speed at which a long message still arrives before its timeout.
-const SLOW_LINK_BYTES_PER_MS: usize = 1024;
+const SLOW_PATH_BYTES_PER_MS: usize = 1024;
 /// Least time for a voter to store entries or a snapshot. If its disk takes longer, the leader
 /// sends them again, and the voter answers when they are stored.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -270,7 +270,7 @@ impl PeerClient {
             .map_err(|error| unreachable_error(&error.to_string()))?;
 
         // An entry that never arrives in time would keep all later ones from being committed.
-        let transmission = Duration::from_millis((body.len() / SLOW_LINK_BYTES_PER_MS) as u64);
+        let transmission = Duration::from_millis((body.len() / SLOW_PATH_BYTES_PER_MS) as u64);
         let write_timeout = message.request.write_timeout();
         // The next heartbeat waits for this one. So the followers of a leader that gets no answers
         // in time hear it too rarely, and elect another.

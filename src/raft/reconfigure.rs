@@ -204,7 +204,7 @@ impl Consensus {
             Some(openraft::Instant::elapsed(&**sent))
         };
 
-        // The age includes a round trip. A leader with a slow link must be able to resign, so it
+        // The age includes a round trip. A leader with a slow path must be able to resign, so it
         // compares the voters with each other.
         let timing = self.shared.timing;
         let youngest = heartbeats.keys().filter_map(age).min()?;

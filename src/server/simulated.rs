@@ -9,23 +9,23 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_local;
 
 use crate::net::listener::{Acceptor, Handoff, HandoffOrigin, ListenerKind};
-use crate::net::stream::AcceptedSocket;
+use crate::net::socket::AcceptedSocket;
 use crate::replacement::InheritedState;
 use crate::threads::Threads;
 use crate::worker::{self, WorkerConfig, WorkerHandle};
 use larder_base::limits::HANDOFF_MAX;
 use larder_hub::Hub;
 use larder_hub::clients::NewClient;
-use larder_net::transport::ByteStream;
+use larder_net::transport::AsyncSocket;
 
 /// The connections that wait at a port to be accepted.
-pub type Backlog = mpsc::Receiver<Box<dyn ByteStream>>;
+pub type AcceptQueue = mpsc::Receiver<Box<dyn AsyncSocket>>;
 
-/// Serves the links of other nodes, and the connections of both ports, until a backlog is closed.
+/// Serves the links of other nodes, and the connections of both ports, until a queue is closed.
 ///
 /// The tasks of all workers go to the current `LocalSet`. The work of the timer thread is left to
 /// the caller.
-pub async fn serve(hub: Arc<Hub>, mut client_port: Backlog, mut gateway_port: Backlog) {
+pub async fn serve(hub: Arc<Hub>, mut client_port: AcceptQueue, mut gateway_port: AcceptQueue) {
     let channels = hub.stats.workers.iter().map(|_| mpsc::channel(HANDOFF_MAX));
     let (senders, queues): (Vec<_>, Vec<_>) = channels.unzip();
     let workers: Arc<[WorkerHandle]> = senders.into_iter().map(WorkerHandle::new).collect();
@@ -50,7 +50,7 @@ pub async fn serve(hub: Arc<Hub>, mut client_port: Backlog, mut gateway_port: Ba
     let acceptor = Acceptor::new(Arc::clone(&hub), Arc::clone(&workers));
     let mut fence = hub.cluster.fences.own();
     loop {
-        // The gateway's backlog is closed with its fence, like that of its listener (R21).
+        // The gateway's queue is closed with its fence, like its listener's backlog (R21).
         let (accepted, kind) = tokio::select! {
             biased;
             () = fence.wait_until_closed() => {
@@ -61,7 +61,7 @@ pub async fn serve(hub: Arc<Hub>, mut client_port: Backlog, mut gateway_port: Ba
             accepted = gateway_port.recv() => (accepted, ListenerKind::Gateway),
             accepted = client_port.recv() => (accepted, ListenerKind::Main),
         };
-        let Some(stream) = accepted else { return };
+        let Some(socket) = accepted else { return };
 
         // As at a listener, it goes to the worker with the fewest, and ties are decided in turn.
         let worker = (0..workers.len())
@@ -79,7 +79,7 @@ pub async fn serve(hub: Arc<Hub>, mut client_port: Backlog, mut gateway_port: Ba
         };
         let fence = (kind == ListenerKind::Gateway).then(|| fence.clone());
         let handoff = Handoff {
-            socket: AcceptedSocket::Simulated(stream),
+            socket: AcceptedSocket::Simulated(socket),
             client,
             origin: HandoffOrigin::Accepted(kind, fence),
         };

@@ -48,7 +48,7 @@ pub(crate) fn run(
     let mut known_memory = None;
     while !*stop.borrow() {
         let now_ms = hub.clock.wall_ms();
-        let has_backlog = maintain(hub, workers, now_ms);
+        let has_work = maintain(hub, workers, now_ms);
         if hub.clock.mono_ns() >= memory_check_ns {
             memory_check_ns = hub.clock.mono_ns() + MEMORY_CHECK_NS;
             hub.check_memory();
@@ -68,7 +68,7 @@ pub(crate) fn run(
         let is_constant = known_memory.replace(memory) == Some(memory);
         let rest_end_ms = end_rests(hub, workers, now_ms);
         let mut pause_ms = TICK_MS;
-        if is_constant && !has_backlog && rest_end_ms > now_ms {
+        if is_constant && !has_work && rest_end_ms > now_ms {
             let due_ms = rest_end_ms.min(maintenance::next_expiry_ms(&hub.keyspace));
             pause_ms = due_ms.saturating_sub(now_ms).clamp(TICK_MS, IDLE_TICK_MS);
         }
@@ -88,15 +88,15 @@ fn maintain(hub: &Hub, workers: &[WorkerHandle], now_ms: u64) -> bool {
     }
     let now = UnixTime::from_millis(now_ms);
     let may_remove = || hub.clients.paused(now).is_none();
-    let mut has_backlog = false;
+    let mut has_work = false;
     for (index, worker) in workers.iter().enumerate() {
         if maintenance::visit_shards(&hub.keyspace, index, workers.len(), now_ms, may_remove) {
-            worker.backlog.notify_one();
-            has_backlog = true;
+            worker.maintenance_due.notify_one();
+            has_work = true;
         }
         hub.finish_maintenance(index, now);
     }
-    has_backlog
+    has_work
 }
 
 /// Wakes the workers that must check their connections again. Returns the time until which all

@@ -29,7 +29,7 @@ use crate::connection::Connection;
 use crate::connection::scratch::{ClientGuard, WorkerContext};
 use crate::connection::transfer::{ConnectionSlot, ConnectionTask};
 use crate::net::listener::{Handoff, HandoffOrigin};
-use crate::net::stream::ClientStream;
+use crate::net::socket::ClientSocket;
 use crate::pubsub_delivery;
 use crate::replacement::InheritedState;
 use crate::threads::Threads;
@@ -67,7 +67,7 @@ pub struct WorkerHandle {
     /// See [`balance`](super::balance).
     pub load_permille: AtomicU64,
     /// Notified when one of the worker's shards needs maintenance.
-    pub backlog: Notify,
+    pub maintenance_due: Notify,
     pub rest: Mutex<Option<Rest>>,
     pub rest_ended: Notify,
 }
@@ -79,7 +79,7 @@ impl WorkerHandle {
             queue,
             connections: AtomicUsize::new(0),
             load_permille: AtomicU64::new(0),
-            backlog: Notify::new(),
+            maintenance_due: Notify::new(),
             rest: Mutex::new(None),
             rest_ended: Notify::new(),
         }
@@ -207,16 +207,16 @@ impl WorkerContext {
             .borrow()
             .connections_moved_in
             .add(u64::from(has_changed_worker));
-        let connection = match (ClientStream::register(socket), origin) {
-            (Ok(stream), HandoffOrigin::Accepted(listener_kind, fence)) => {
+        let connection = match (ClientSocket::register(socket), origin) {
+            (Ok(socket), HandoffOrigin::Accepted(listener_kind, fence)) => {
                 self.stats.borrow().connections_opened.add(1);
-                Connection::new(guard, stream, listener_kind, fence)
+                Connection::new(guard, socket, listener_kind, fence)
             }
-            (Ok(stream), HandoffOrigin::Link(fence)) => {
+            (Ok(socket), HandoffOrigin::Link(fence)) => {
                 self.stats.borrow().connections_opened.add(1);
-                Connection::for_link(guard, stream, fence)
+                Connection::for_link(guard, socket, fence)
             }
-            (Ok(stream), HandoffOrigin::Moved(moved)) => Connection::resume(guard, stream, *moved),
+            (Ok(socket), HandoffOrigin::Moved(moved)) => Connection::resume(guard, socket, *moved),
             (Err(error), origin) => {
                 warn!("cannot serve {}: {error}", client.peer);
                 if let HandoffOrigin::Moved(moved) = origin {
@@ -384,13 +384,13 @@ async fn run_rounds(context: Rc<WorkerContext>) {
     }
 }
 
-/// Works off the backlog that the timer thread finds in this worker's shards: expiration, eviction
+/// Does the work that the timer thread finds in this worker's shards: expiration, eviction
 /// and defragmentation.
 async fn run_maintenance(context: Rc<WorkerContext>) {
     let hub = &context.hub;
     let mut maintenance = MaintenanceLoop::new(context.index, hub.stats.workers.len());
     loop {
-        context.handle().backlog.notified().await;
+        context.handle().maintenance_due.notified().await;
         while !hub.process.background_paused.load(Ordering::Relaxed) {
             let now = hub.clock.unix_time();
             let started_ns = hub.clock.mono_ns();

@@ -10,7 +10,7 @@
 //!
 //! The cycle ends when no work remains. [`visit_shards`] finds out when it must start again.
 
-use super::keyspace::{Backlog, Keyspace};
+use super::keyspace::{Keyspace, PendingWork};
 
 /// Longest tick, except for its last slice.
 const TICK_NS: u64 = 500_000;
@@ -35,7 +35,7 @@ pub fn visit_shards(
     may_remove: impl Fn() -> bool,
 ) -> bool {
     let mut shards = (worker..keyspace.shards()).step_by(workers);
-    shards.any(|shard| keyspace.maintain(shard, now_ms, may_remove()) != Backlog::None)
+    shards.any(|shard| keyspace.maintain(shard, now_ms, may_remove()) != PendingWork::None)
 }
 
 /// No key or hash field expires before this time. It is 0 if a shard is busy.
@@ -111,9 +111,9 @@ impl MaintenanceLoop {
                 return None;
             }
             match keyspace.maintain(self.shard, now_ms, may_remove()) {
-                Backlog::None => self.idle_shards += 1,
-                Backlog::Housekeeping => self.idle_shards = 0,
-                Backlog::MemoryPressure => {
+                PendingWork::None => self.idle_shards += 1,
+                PendingWork::Housekeeping => self.idle_shards = 0,
+                PendingWork::MemoryPressure => {
                     self.idle_shards = 0;
                     longest_ns = TICK_NS;
                 }

@@ -50,7 +50,7 @@ class Machine:
     def run(self, *commands):
         run(*commands, wrapper=self.wrapper)
 
-    def spoil_link(self, loss_percent=0, mbit_per_second=0):
+    def spoil_network(self, loss_percent=0, mbit_per_second=0):
         print(self.switch_port, 0, 0, loss_percent, mbit_per_second, file=self.switch.stdin, flush=True)
         self.switch.stdout.readline()
 

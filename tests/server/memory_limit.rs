@@ -11,7 +11,7 @@ use larder::base::rng::Rng;
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::eviction::policy::Policy;
 use larder::store::key::ShardMap;
-use larder::store::keyspace::{Backlog, Keyspace, OutOfMemory};
+use larder::store::keyspace::{Keyspace, OutOfMemory, PendingWork};
 use support::server::{Server, wait_until};
 
 const NOW_MS: u64 = 1_800_000_000_000;
@@ -195,7 +195,7 @@ fn churn(keyspace: &Keyspace, rng: &mut Rng, rounds: usize, sizes: std::ops::Ran
         .expect("something can be evicted");
         if round % 100 == 0 {
             let shard = rng.below(keyspace.shards() as u64) as usize;
-            slices += usize::from(keyspace.maintain(shard, NOW_MS, true) != Backlog::None);
+            slices += usize::from(keyspace.maintain(shard, NOW_MS, true) != PendingWork::None);
             let used = keyspace.used_bytes();
             assert!(
                 used * 10 <= limit * 11,
@@ -220,7 +220,7 @@ fn finish_maintenance(keyspace: &Keyspace) -> usize {
     for shard in 0..keyspace.shards() {
         // Two calls, because a recent mass deletion delays the work.
         keyspace.maintain(shard, NOW_MS + 1_000, true);
-        while keyspace.maintain(shard, NOW_MS + 2_000, true) != Backlog::None {
+        while keyspace.maintain(shard, NOW_MS + 2_000, true) != PendingWork::None {
             slices += 1;
             assert!(slices < SLICES_MAX, "the background work does not end");
         }

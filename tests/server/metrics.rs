@@ -11,7 +11,7 @@ use larder::base::clock::UnixTime;
 use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder::cluster::rebalance;
 use larder::cluster::routing::RoutingView;
-use larder::cluster::slot_table::links::{Diagnosis, Link};
+use larder::cluster::slot_table::paths::{Diagnosis, NodePath};
 use larder::cluster::slot_table::{Member, Sickness, SlotTable, TableChange};
 use larder::config::Config;
 use larder::hub::Hub;
@@ -95,13 +95,13 @@ fn cluster_node() -> Arc<Hub> {
     table
         .apply(&TableChange::Place(rebalance::place(&table)))
         .expect("a placement");
-    let link = Link {
+    let path = NodePath {
         from: table.members[0].id,
         to: table.members[2].id,
     };
     let diagnosis = Diagnosis {
         sick: [(table.members[2].process(), Sickness::CutOff)].into(),
-        broken: [link].into(),
+        broken: [path].into(),
     };
     table
         .apply(&TableChange::Diagnose(diagnosis))

@@ -45,7 +45,7 @@ pub struct Network {
 
 /// Faults of a slow network, or of the link of one place.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct LinkFaults {
+pub struct NetworkFaults {
     /// Delay of a frame in ms.
     pub delay_ms: f64,
     /// Variation of the delay in ms, up or down. It reorders frames.
@@ -56,7 +56,7 @@ pub struct LinkFaults {
     pub mbit_per_s: u32,
 }
 
-impl LinkFaults {
+impl NetworkFaults {
     /// A healthy local network, with 1 ms of round trip.
     pub const LOCAL: Self = Self {
         delay_ms: 0.5,
@@ -104,10 +104,10 @@ impl Network {
 
     /// A network that delays and drops frames.
     #[track_caller]
-    pub fn slow(places: usize, faults: LinkFaults) -> Network {
+    pub fn slow(places: usize, faults: NetworkFaults) -> Network {
         let mut network = Network::create(places);
         let script = in_repository("tests/support/slow_network.py");
-        let LinkFaults {
+        let NetworkFaults {
             delay_ms,
             jitter_ms,
             loss_percent,
@@ -130,8 +130,8 @@ impl Network {
 
     /// Gives one place of a [slow](Self::slow) network further faults, in both directions.
     #[track_caller]
-    pub fn spoil_link(&self, place: usize, faults: LinkFaults) {
-        let LinkFaults {
+    pub fn spoil_network(&self, place: usize, faults: NetworkFaults) {
+        let NetworkFaults {
             delay_ms,
             jitter_ms,
             loss_percent,

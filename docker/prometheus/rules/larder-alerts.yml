@@ -31,7 +31,7 @@ groups:
           summary: A node cannot reach another one, although both run.
           description: >-
             Open cluster-port between all nodes, in both directions, or repair the network. Until then, one node gives
-            its slots to the others, and a gateway that cannot serve all keys is not ready. Broken links:
+            its slots to the others, and a gateway that cannot serve all keys is not ready. Broken paths:
             {{- range printf `group by (from, to) (larder_cluster_link_broken{job="%s"})`
             $labels.job | query | sortByLabel "from" }} {{ .Labels.from }}->{{ .Labels.to }}{{ end }}.
 

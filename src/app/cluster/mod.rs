@@ -24,8 +24,8 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
 use crate::cluster::snapshot::LoadedSnapshot;
-use larder_base::limits::{CLUSTER_NAME_MAX_BYTES, GOSSIP_VALUE_MAX_BYTES};
 use larder_base::limits::SENDERS_MAX;
+use larder_base::limits::{CLUSTER_NAME_MAX_BYTES, GOSSIP_VALUE_MAX_BYTES};
 use larder_base::lock;
 use larder_base::rng::Rng;
 use larder_cluster::saved_node::SavedNode;

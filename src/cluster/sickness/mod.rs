@@ -1,11 +1,11 @@
-//! Sick members: the leader's judgement on the links that the nodes have measured.
+//! Sick members: the leader's judgement on the paths that the nodes have measured.
 //!
 //! A node cannot tell a slow peer from a fault of its own, so it only reports its round trips. A
-//! link is *bad* if it does not answer, or is much slower than the others. The member with the most
-//! bad links is the *suspect*, and so on until no bad link is left. One that stays a suspect is
-//! *sick*, and steps aside. If a minority does not explain the bad links, nobody is a suspect.
+//! path is *bad* if it does not answer, or is much slower than the others. The member with the most
+//! bad paths is the *suspect*, and so on until no bad path is left. One that stays a suspect is
+//! *sick*, and steps aside. If a minority does not explain the bad paths, nobody is a suspect.
 
-mod links;
+mod paths;
 #[cfg(test)]
 mod tests;
 
@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use self::links::MeasuredLinks;
+use self::paths::MeasuredPaths;
 use crate::id::{NodeId, NodeProcess};
-use crate::slot_table::links::{Diagnosis, Link};
+use crate::slot_table::paths::{Diagnosis, NodePath};
 use crate::slot_table::{Member, Sickness, SlotTable};
 use larder_base::clock::RunTime;
 use larder_base::sort::ColdSort;
@@ -41,7 +41,7 @@ pub struct Limits {
     pub slow: Duration,
     /// A stream without progress for this long is stalled.
     pub stall: Duration,
-    /// Time for which a fault lasts before the leader records it. A crash looks like a broken link
+    /// Time for which a fault lasts before the leader records it. A crash looks like a broken path
     /// at first, so this is longer than any failover.
     pub observation: Duration,
 }
@@ -76,7 +76,7 @@ pub struct Measurement {
 /// The leader's answer to a report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// The reporter has a link that is as good as any, so it is not the cause of a stalled stream.
+    /// The reporter has a path that is as good as any, so it is not the cause of a stalled stream.
     pub is_well: bool,
     /// The members that it should go on probing.
     pub suspects: Vec<NodeId>,
@@ -95,7 +95,7 @@ struct Case {
 /// The state of the leader's judgement; see the module.
 #[derive(Default)]
 pub struct Judge {
-    links: MeasuredLinks,
+    paths: MeasuredPaths,
     cases: BTreeMap<NodeProcess, Case>,
 }
 
@@ -109,13 +109,13 @@ impl Judge {
         now: RunTime,
     ) -> Finding {
         for measurement in measurements {
-            self.links.record(table, from, *measurement, now);
+            self.paths.record(table, from, *measurement, now);
         }
-        self.links.expire(now);
+        self.paths.expire(now);
 
         let slow = Limits::of_table(table).slow;
         Finding {
-            is_well: self.links.has_good_link(from.id, slow),
+            is_well: self.paths.has_good_path(from.id, slow),
             suspects: self.suspects(table),
         }
     }
@@ -123,20 +123,20 @@ impl Judge {
     /// Drops the measurements. Call it while this node cannot judge: without a quorum, it would
     /// not learn that a silent member is dead.
     pub fn adjourn(&mut self, now: RunTime) {
-        self.links = MeasuredLinks::default();
+        self.paths = MeasuredPaths::default();
         for case in self.cases.values_mut() {
             case.since = now;
         }
     }
 
-    /// The sick members and broken links that the table should list; `None` if it does.
+    /// The sick members and broken paths that the table should list; `None` if it does.
     pub fn diagnose(&mut self, table: &SlotTable, now: RunTime) -> Option<Diagnosis> {
-        self.links.expire(now);
+        self.paths.expire(now);
         self.update_cases(table, now);
 
         let observation = Limits::of_table(table).observation;
-        let broken = self.links.broken(table, observation);
-        let slow = self.links.slow(table);
+        let broken = self.paths.broken(table, observation);
+        let slow = self.paths.slow(table);
         let mut sick = Vec::new();
         for member in &table.members {
             let Some(case) = self.cases.get(&member.process()) else {
@@ -149,9 +149,9 @@ impl Judge {
                     continue;
                 }
                 Some(known) => known,
-                None if slow.iter().any(|link| link.has_end(member.id)) => Sickness::Slow,
-                None if broken.iter().any(|link| link.has_end(member.id)) => Sickness::CutOff,
-                // A silent link is about to count as broken, or to answer again.
+                None if slow.iter().any(|path| path.has_end(member.id)) => Sickness::Slow,
+                None if broken.iter().any(|path| path.has_end(member.id)) => Sickness::CutOff,
+                // A silent path is about to count as broken, or to answer again.
                 None => continue,
             };
             sick.push((case.is_suspect, member, sickness));
@@ -196,7 +196,7 @@ impl Judge {
             // Only measurements end a sickness. An absence ends no suspicion either, because a
             // member that loses packets may lose its lease again and again.
             let is_suspect = is_named
-                || member.is_sick() && !self.links.has_measured(member.id)
+                || member.is_sick() && !self.paths.has_measured(member.id)
                 || case.is_suspect && !member.is_present();
             if is_suspect != case.is_suspect {
                 case.is_suspect = is_suspect;
@@ -210,23 +210,23 @@ impl Judge {
         });
     }
 
-    /// The members without which no bad link is left. Among those with equally many, it takes one
+    /// The members without which no bad path is left. Among those with equally many, it takes one
     /// that accepts no slots anyway, so that the choice stays; and then one that others cannot
     /// reach.
     fn suspects(&self, table: &SlotTable) -> Vec<NodeId> {
-        let mut bad = self.links.bad(table);
+        let mut bad = self.paths.bad(table);
         let mut suspects = Vec::new();
         while !bad.is_empty() {
             let rank = |member: &&Member| {
-                let all = bad.iter().filter(|link| link.has_end(member.id)).count();
-                let incoming = bad.iter().filter(|link| link.to == member.id).count();
+                let all = bad.iter().filter(|path| path.has_end(member.id)).count();
+                let incoming = bad.iter().filter(|path| path.to == member.id).count();
                 (all, !member.accepts_slots(), incoming, member.id)
             };
             let worst = table.present().max_by_key(rank);
             let Some(worst) = worst.filter(|_| suspects.len() < sick_max(table)) else {
                 return Vec::new();
             };
-            bad.retain(|link: &Link| !link.has_end(worst.id));
+            bad.retain(|path: &NodePath| !path.has_end(worst.id));
             suspects.push(worst.id);
         }
         suspects

@@ -1,4 +1,4 @@
-//! The leader's judgement on clusters in which every member measures every link.
+//! The leader's judgement on clusters in which every member measures every path.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -133,7 +133,7 @@ fn a_sick_member_that_has_died_makes_way_for_the_next() {
 }
 
 #[test]
-fn the_member_with_the_most_broken_links_steps_aside() {
+fn the_member_with_the_most_broken_paths_steps_aside() {
     let sick =
         |cut: &[[u8; 2]]| Scene::new(5, 1).run(10, |ends| (!cut.contains(&ends)).then_some(1));
     assert_eq!(sick(&[[3, 0]]), [0], "its port may be closed");
@@ -142,7 +142,7 @@ fn the_member_with_the_most_broken_links_steps_aside() {
 }
 
 #[test]
-fn slots_go_around_a_broken_link() {
+fn slots_go_around_a_broken_path() {
     for replicas in 0..=2 {
         let mut scene = Scene::new(3, replicas);
         let version = scene.table.version;
@@ -158,6 +158,6 @@ fn slots_go_around_a_broken_link() {
 
         fail(table, &[1]);
         commit(table, &TableChange::Join(member(1)));
-        assert!(table.broken_links().is_empty(), "an absence ends the links");
+        assert!(table.broken_paths().is_empty(), "an absence ends the paths");
     }
 }

@@ -113,7 +113,7 @@ impl Absence {
 pub enum Sickness {
     /// It answers much more slowly than the others. It delays their writes as their replica, too.
     Slow,
-    /// It is at one end of a broken link.
+    /// It is at one end of a broken path.
     CutOff,
 }
 
@@ -122,7 +122,7 @@ impl Sickness {
     pub fn reason(self) -> &'static str {
         match self {
             Self::Slow => "it answered much more slowly than the other nodes",
-            Self::CutOff => "one of its links was broken",
+            Self::CutOff => "one of its paths was broken",
         }
     }
 

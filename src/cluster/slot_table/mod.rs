@@ -21,9 +21,9 @@ mod entries;
 #[cfg(any(test, feature = "test-util"))]
 pub mod examples;
 pub mod in_sync;
-pub mod links;
 mod member;
 mod membership;
+pub mod paths;
 mod placed;
 pub(crate) mod replica_plan;
 pub mod settings;
@@ -43,7 +43,7 @@ use crate::slot_set::SlotSet;
 use in_sync::ReplicaChange;
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::slot::SLOT_COUNT;
-use links::{Diagnosis, Link};
+use paths::{Diagnosis, NodePath};
 use settings::{AgreedSettings, SettingChanges};
 
 pub use databases::NewDatabase;
@@ -182,7 +182,7 @@ pub enum TableChange {
     /// [`Self::SetInSync`] and [`Self::HandOver`] of several primaries, as one version. Those that
     /// do not fit are left out.
     Batch(Batch),
-    /// Replaces the sick members and the broken links.
+    /// Replaces the sick members and the broken paths.
     Diagnose(Diagnosis),
 }
 
@@ -252,8 +252,8 @@ pub struct SlotTable {
     pub unplaced_since: Option<u64>,
     /// Number of replicas that each slot should have; 0 for none.
     pub replicas: u8,
-    /// The version that has listed each broken link. Read it by [`Self::broken_links`].
-    pub broken_since: BTreeMap<Link, u64>,
+    /// The version that has listed each broken path. Read it by [`Self::broken_paths`].
+    pub broken_since: BTreeMap<NodePath, u64>,
     /// Version of the last change of the sick members. All nodes name its events after it.
     pub sickness_version: u64,
     /// By the name of their kind. A node keeps the kinds that it does not know. Versions of the

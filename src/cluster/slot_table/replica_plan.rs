@@ -4,14 +4,14 @@
 //! Every node computes the plan from the slot table, and follows it for its own slots. A slot
 //! reaches a new owner in three steps: its target becomes a replica, the primary hands the slot
 //! over, and a surplus replica leaves. So the slot never has too few copies. The plan counts on
-//! members that restart, so their copies are not replaced. It avoids [broken links](super::links).
+//! members that restart, so their copies are not replaced. It avoids [broken paths](super::paths).
 //! The copy of a stopped member stands in for no replica. It stays in sync until another member
 //! needs its place.
 
 use std::collections::BTreeMap;
 
 use super::in_sync::{NO_REPLICAS, ReplicaChange};
-use super::links::BrokenLink;
+use super::paths::BrokenPath;
 use super::{Member, MembershipState, SlotRange, SlotTable};
 use crate::databases;
 use crate::id::NodeId;
@@ -28,7 +28,7 @@ type Replicas = [u16; REPLICAS_MAX];
 pub struct ReplicaPlan<'a> {
     table: &'a SlotTable,
     wanted: Vec<Replicas>,
-    broken_links: Vec<BrokenLink<'a>>,
+    broken_paths: Vec<BrokenPath<'a>>,
 }
 
 impl SlotTable {
@@ -83,18 +83,18 @@ impl SlotTable {
         for slot in misplaced {
             wanted[slot] = replaced(wanted[slot], owners[slot], targets[slot]);
         }
-        let broken_links = self.broken_links();
-        if !broken_links.is_empty() {
+        let broken_paths = self.broken_paths();
+        if !broken_paths.is_empty() {
             for range in &self.ranges {
                 for replicas in &mut wanted[range.numbers()] {
-                    *replicas = self.with_reachable_replicas(&broken_links, range, *replicas);
+                    *replicas = self.with_reachable_replicas(&broken_paths, range, *replicas);
                 }
             }
         }
         ReplicaPlan {
             table: self,
             wanted,
-            broken_links,
+            broken_paths,
         }
     }
 
@@ -102,7 +102,7 @@ impl SlotTable {
     /// as far as there are any.
     fn with_reachable_replicas(
         &self,
-        links: &[BrokenLink<'_>],
+        paths: &[BrokenPath<'_>],
         range: &SlotRange,
         mut replicas: Replicas,
     ) -> Replicas {
@@ -110,9 +110,9 @@ impl SlotTable {
             return replicas;
         };
         let is_cut = |to: &Member| {
-            links
+            paths
                 .iter()
-                .any(|link| link.from.id == owner.id && link.to.id == to.id)
+                .any(|path| path.from.id == owner.id && path.to.id == to.id)
         };
         for place in 0..REPLICAS_MAX {
             let planned = replicas[place];
@@ -237,7 +237,7 @@ impl ReplicaPlan<'_> {
             MembershipState::Draining if range.target != range.owner && !has_successor() => {
                 let with_target = replaced(range.in_sync, range.target, range.target);
                 self.table
-                    .with_reachable_replicas(&self.broken_links, range, with_target)
+                    .with_reachable_replicas(&self.broken_paths, range, with_target)
             }
             MembershipState::Draining | MembershipState::Restarting => range.in_sync,
         }

@@ -39,8 +39,8 @@ pub(crate) async fn connect(hub: &Hub, address: SocketAddr) -> io::Result<Box<Li
     let socket = LinkSocket::new(link).set_registered(true)?;
     // After an ordinary close, the kernel would go on sending requests whose clients have long
     // given up.
-    if let Some(stream) = socket.transport.registered() {
-        stream.set_zero_linger()?;
+    if let Some(socket) = socket.transport.registered() {
+        socket.set_zero_linger()?;
     }
     Ok(socket)
 }

@@ -29,7 +29,7 @@
 //! Bounds: `GATEWAY_PENDING_MAX` pending requests, and `gateway-hold-timeout` for retries. The
 //! buffered and expected replies are at most `client-output-high-watermark`, except for the first
 //! `GATEWAY_PENDING_MIN` requests. The size of a reply is estimated until it arrives. With the
-//! requests, they are at most `Config::backlog_bytes`, except for the first request.
+//! requests, they are at most `Config::backpressure_bytes`, except for the first request.
 
 mod dedicated;
 mod fills;
@@ -65,7 +65,7 @@ use crate::pool::Watcher;
 use crate::remote_blocking::{DedicatedUpstream, RemoteBlock};
 use crate::transfer;
 use crate::upstream::Upstream;
-use larder_base::limits::{BACKLOG_MAX_BYTES, GATEWAY_RETRY};
+use larder_base::limits::{BACKPRESSURE_MAX_BYTES, GATEWAY_RETRY};
 use larder_base::slot::Slot;
 use larder_cluster::routing::VersionedView;
 use larder_cluster::slot_set::SlotSet;
@@ -102,8 +102,8 @@ pub struct Pipeline {
     /// Bytes of local replies that wait, and their limit.
     deferred_bytes: usize,
     high_watermark_bytes: usize,
-    /// See `Config::backlog_bytes`.
-    backlog_bytes: usize,
+    /// See `Config::backpressure_bytes`.
+    backpressure_bytes: usize,
     /// Routing view version, number of refusals and protocol version when the first pending request
     /// was sent.
     view_version: u64,
@@ -152,7 +152,7 @@ impl Pipeline {
             view: None,
             deferred_bytes: 0,
             high_watermark_bytes: 0,
-            backlog_bytes: BACKLOG_MAX_BYTES,
+            backpressure_bytes: BACKPRESSURE_MAX_BYTES,
             view_version: 0,
             refusal_acks: 0,
             proto: Proto::Resp2,
@@ -220,7 +220,7 @@ impl Pipeline {
     /// is `client-output-high-watermark`.
     pub fn begin_batch(&mut self, worker: &WorkerLocal, reply: &Reply, pause_bytes: u64) {
         let hub = &worker.hub;
-        self.backlog_bytes = worker.state.config().backlog_bytes();
+        self.backpressure_bytes = worker.state.config().backpressure_bytes();
         self.view = None;
         self.high_watermark_bytes = if pause_bytes == 0 {
             usize::MAX

@@ -22,7 +22,7 @@ impl Pipeline {
         // It allows some requests in any case, or a few large replies would end all pipelining.
         requests >= GATEWAY_PENDING_MAX
             || kept_bytes > self.high_watermark_bytes
-            || notifier.account.bytes().saturating_add(room_bytes) > self.backlog_bytes
+            || notifier.account.bytes().saturating_add(room_bytes) > self.backpressure_bytes
             || requests >= GATEWAY_PENDING_MIN
                 && kept_bytes.saturating_add(expected_bytes) > self.high_watermark_bytes
     }
@@ -47,7 +47,7 @@ impl Pipeline {
                     database: target.database(),
                 };
                 let upstream = self.upstream_for(context.upstreams, key, kind);
-                upstream.is_full(self.backlog_bytes)
+                upstream.is_full(self.backpressure_bytes)
             })
         };
         match plan {

@@ -18,8 +18,8 @@
 //! No timer ends an upstream to a member, because a command may run or block there for any time. It
 //! ends with the lease of one of the two nodes (see `UpstreamPool::close_stale`).
 //!
-//! Bounds: `Config::backlog_bytes` and [`GATEWAY_UPSTREAM_REQUESTS`] pending, and the room of its
-//! client for a reply (see `account`).
+//! Bounds: `Config::backpressure_bytes` and [`GATEWAY_UPSTREAM_REQUESTS`] pending, and the room of
+//! its client for a reply (see `account`).
 
 mod task;
 
@@ -89,7 +89,7 @@ pub(crate) struct ScriptKey {
 struct InFlight {
     /// `None` for the upstream's own requests.
     call: Option<Rc<UpstreamCall>>,
-    /// Position of the first byte in the output stream.
+    /// Position of the first byte among all bytes for the link.
     start: u64,
     bytes: usize,
     /// Number of missing replies. The last one is the result, unless an earlier one is a refusal.
@@ -117,7 +117,7 @@ struct UpstreamState {
     purpose: Purpose,
     /// Requests that were not written yet. Long ones share their bytes with their parts.
     output: Output,
-    /// Position of the start of `output` in the stream.
+    /// Position of the start of `output` among all bytes for the link.
     written_bytes: u64,
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
@@ -394,7 +394,7 @@ impl Upstream {
     /// with an error.
     fn poll(
         &self,
-        stream: &mut LinkSocket,
+        socket: &mut LinkSocket,
         input: &mut ReplyBuffer,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
@@ -411,7 +411,7 @@ impl Upstream {
         }
         // Reading comes first, to notice a closed link. Requests that are not written yet can then
         // be sent again.
-        self.read(&mut state, stream, input, cx)?;
+        self.read(&mut state, socket, input, cx)?;
         if !state.output.is_empty() {
             let now = self.hub.clock.mono_time();
             state.last_used = now;
@@ -423,10 +423,10 @@ impl Upstream {
                 .front()
                 .is_some_and(|first| first.start + first.bytes as u64 <= state.written_bytes);
             if !is_first_written || !state.is_silent(now) {
-                state.write(stream, cx)?;
+                state.write(socket, cx)?;
             }
         }
-        let _ = Pin::new(&mut *stream).poll_flush(cx)?;
+        let _ = Pin::new(&mut *socket).poll_flush(cx)?;
         Poll::Pending
     }
 
@@ -434,13 +434,13 @@ impl Upstream {
     fn read(
         &self,
         state: &mut UpstreamState,
-        stream: &mut LinkSocket,
+        socket: &mut LinkSocket,
         input: &mut ReplyBuffer,
         cx: &mut Context<'_>,
     ) -> io::Result<()> {
         for _ in 0..YIELD_AFTER_READS {
             input.bytes.reserve(GATEWAY_READ_BYTES);
-            match pin!(stream.read_buf(&mut input.bytes)).poll(cx)? {
+            match pin!(socket.read_buf(&mut input.bytes)).poll(cx)? {
                 Poll::Pending => {
                     input.release_if_idle(state.purpose == Purpose::Requests);
                     return Ok(());
@@ -500,11 +500,11 @@ impl Upstream {
 
 impl UpstreamState {
     /// Writes the output as far as the socket accepts it.
-    fn write(&mut self, stream: &mut LinkSocket, cx: &mut Context<'_>) -> io::Result<()> {
+    fn write(&mut self, socket: &mut LinkSocket, cx: &mut Context<'_>) -> io::Result<()> {
         while !self.output.is_empty() {
             let mut slices = [IoSlice::new(&[]); WRITE_SLICES];
             let filled = self.output.slices(&mut slices);
-            let length = match Pin::new(&mut *stream).poll_write_vectored(cx, &slices[..filled])? {
+            let length = match Pin::new(&mut *socket).poll_write_vectored(cx, &slices[..filled])? {
                 Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(length) => length,
                 Poll::Pending => break,

@@ -35,32 +35,32 @@ pub(super) async fn run(upstream: Rc<Upstream>) {
 }
 
 async fn serve(upstream: &Upstream) -> io::Result<()> {
-    let mut stream = tokio::select! {
+    let mut socket = tokio::select! {
         connected = open(upstream) => connected?,
         // The handshake may still wait for its turn.
         () = poll_fn(|cx| upstream.poll_closed(cx)) => return Ok(()),
     };
     upstream.state.borrow_mut().is_connected = true;
     let mut input = ReplyBuffer::new();
-    poll_fn(|cx| upstream.poll(&mut stream, &mut input, cx)).await
+    poll_fn(|cx| upstream.poll(&mut socket, &mut input, cx)).await
 }
 
 /// Opens the link, and waits until a worker of the other node serves it. Until then the requests
 /// stay unsent, so they can still go to another node.
 async fn open(upstream: &Upstream) -> io::Result<Box<LinkSocket>> {
-    let mut stream = connect(&upstream.hub, upstream.address()).await?;
-    upstream.state.borrow_mut().peer = Some(stream.peer);
+    let mut socket = connect(&upstream.hub, upstream.address()).await?;
+    upstream.state.borrow_mut().peer = Some(socket.peer);
 
     let node = upstream.hub.cluster.router.view().node_id;
     let mut message = Vec::new();
     LinkMessage::Open { node }.encode_into(&mut message);
-    stream.write_all(&message).await?;
-    stream.flush().await?;
+    socket.write_all(&message).await?;
+    socket.flush().await?;
 
     let mut reply = OK;
-    stream.read_exact(&mut reply).await?;
+    socket.read_exact(&mut reply).await?;
     if reply != OK {
         return Err(io::Error::other("the node has refused the link"));
     }
-    Ok(stream)
+    Ok(socket)
 }

@@ -328,7 +328,7 @@ impl ClusterHandle {
         Arc::clone(&self.status.read())
     }
 
-    /// Whether this node has a gateway that cannot serve all slots, because its link to a running
+    /// Whether this node has a gateway that cannot serve all slots, because its path to a running
     /// owner is broken.
     pub fn is_gateway_cut_off(&self) -> bool {
         let view = self.router.view();

@@ -43,8 +43,10 @@ pub enum EventKind {
     EvictingYoungKeys,
     ClientCutOff,
     /// A node cannot reach another one that runs.
-    LinkBroken,
-    LinkRestored,
+    #[serde(rename = "link_broken")]
+    PathBroken,
+    #[serde(rename = "link_restored")]
+    PathRestored,
     /// The leader has found a node sick.
     SteppedAside,
     WellAgain,
@@ -64,8 +66,8 @@ impl EventKind {
                 | Self::Changed
                 | Self::EvictingYoungKeys
                 | Self::ClientCutOff
-                | Self::LinkBroken
-                | Self::LinkRestored
+                | Self::PathBroken
+                | Self::PathRestored
         )
     }
 }

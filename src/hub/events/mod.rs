@@ -10,7 +10,7 @@
 //!   floods of these
 //! - `young_keys`: notices that keys are evicted soon after their write
 //! - [`members`]: nodes that join, leave, fail or return
-//! - [`links`]: links between nodes that break or work again, and sick nodes
+//! - [`paths`]: paths between nodes that break or work again, and sick nodes
 //! - [`slots`]: the progress of rebalances
 //! - [`losses`]: slots that lose their keys
 //! - [`key_estimates`]: the numbers of keys in the events about slots
@@ -18,10 +18,10 @@
 pub mod action;
 mod event;
 pub mod key_estimates;
-pub mod links;
 mod log;
 pub mod losses;
 pub mod members;
+pub mod paths;
 pub mod slots;
 mod young_keys;
 

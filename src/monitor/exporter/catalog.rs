@@ -415,9 +415,9 @@ catalog! {
             "1 for the name of each member that has stepped aside, because it is slow or cut_off. Other members have no series."
             |now| now.sick_members().into_iter().map(|labels| Series::new(labels, 1.0)).collect::<Vec<_>>();
         Gauge "larder_cluster_link_broken" ["from", "to"]
-            "1 for the names of two running members if the first cannot reach the cluster-port of the second. Other links \
+            "1 for the names of two running members if the first cannot reach the cluster-port of the second. Other paths \
              have no series."
-            |now| now.broken_links().into_iter().map(|names| Series::new(names, 1.0)).collect::<Vec<_>>();
+            |now| now.broken_paths().into_iter().map(|names| Series::new(names, 1.0)).collect::<Vec<_>>();
         Gauge "larder_cluster_members_alive" []
             "Nodes that gossip reports as alive, including this one."
             |now| reachable_member_count(&now.view.table, &now.status);

@@ -175,10 +175,10 @@ impl<'a> Scrape<'a> {
     }
 
     /// The names of a member and of another one that it cannot reach, each pair once.
-    pub(crate) fn broken_links(&self) -> BTreeSet<[&str; 2]> {
-        let links = self.view.table.broken_links().into_iter();
-        links
-            .map(|link| [link.from.name.as_str(), link.to.name.as_str()])
+    pub(crate) fn broken_paths(&self) -> BTreeSet<[&str; 2]> {
+        let paths = self.view.table.broken_paths().into_iter();
+        paths
+            .map(|path| [path.from.name.as_str(), path.to.name.as_str()])
             .collect()
     }
 }

@@ -237,13 +237,13 @@ async fn serve(listener: TcpListener, sources: HttpSources, shutdown: impl Futur
         };
         while connections.try_join_next().is_some() {}
         match accepted {
-            Ok((stream, from)) => {
+            Ok((socket, from)) => {
                 let pages = pages.clone();
                 let displaced = admission.admit(from.ip());
                 connections.spawn(async move {
                     tokio::select! {
                         biased;
-                        () = connection(stream, from, pages) => {}
+                        () = connection(socket, from, pages) => {}
                         _ = displaced => {}
                     }
                 });
@@ -302,18 +302,18 @@ struct Peer {
     may_read: bool,
 }
 
-async fn connection(stream: TcpStream, address: SocketAddr, pages: Pages) {
+async fn connection(socket: TcpStream, address: SocketAddr, pages: Pages) {
     let served = async {
         let ends = HttpPeer {
             address,
-            local: stream.local_addr()?,
+            local: socket.local_addr()?,
             has_certificate: false,
         };
         let tls = (pages.sources.tls)()
             .and_then(|tls| Some((tls.metrics.clone()?, tls.files.requires_certificate())));
         let Some((config, requires_certificate)) = tls else {
             return respond(
-                stream,
+                socket,
                 &pages,
                 Peer {
                     ends,
@@ -322,13 +322,13 @@ async fn connection(stream: TcpStream, address: SocketAddr, pages: Pages) {
             )
             .await;
         };
-        let stream = TlsAcceptor::from(config).accept(stream).await?;
+        let socket = TlsAcceptor::from(config).accept(socket).await?;
         let ends = HttpPeer {
-            has_certificate: stream.get_ref().1.peer_certificates().is_some(),
+            has_certificate: socket.get_ref().1.peer_certificates().is_some(),
             ..ends
         };
         respond(
-            stream,
+            socket,
             &pages,
             Peer {
                 ends,
@@ -345,7 +345,7 @@ async fn connection(stream: TcpStream, address: SocketAddr, pages: Pages) {
 }
 
 async fn respond(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
+    socket: impl AsyncRead + AsyncWrite + Unpin,
     pages: &Pages,
     peer: Peer,
 ) -> io::Result<()> {
@@ -358,7 +358,7 @@ async fn respond(
         .max_buf_size(HTTP_HEADER_MAX_BYTES)
         .max_headers(HTTP_HEADERS_MAX)
         .keep_alive(false)
-        .serve_connection(TokioIo::new(stream), service);
+        .serve_connection(TokioIo::new(socket), service);
     connection.await.map_err(io::Error::other)
 }
 
@@ -466,21 +466,21 @@ mod tests {
     }
 
     fn connect(address: SocketAddr) -> TcpStream {
-        let stream = TcpStream::connect(address).expect("a connection");
-        stream
+        let socket = TcpStream::connect(address).expect("a connection");
+        socket
             .set_read_timeout(Some(Duration::from_secs(30)))
             .expect("a limit");
-        stream
+        socket
     }
 
     /// Sends a request and reads until the server closes the connection.
     fn exchange(address: SocketAddr, request: &str) -> String {
-        let mut stream = connect(address);
-        stream.write_all(request.as_bytes()).expect("sent");
+        let mut socket = connect(address);
+        socket.write_all(request.as_bytes()).expect("sent");
         let mut reply = Vec::new();
         // A reset after the reply is acceptable: the server does not read the rest of an oversized
         // request.
-        drop(stream.read_to_end(&mut reply));
+        drop(socket.read_to_end(&mut reply));
         String::from_utf8_lossy(&reply).into_owned()
     }
 
@@ -570,9 +570,9 @@ mod tests {
         );
         drop(http);
         let mut rest = Vec::new();
-        for stream in &mut silent {
+        for socket in &mut silent {
             // The connection may be closed or reset.
-            drop(stream.read_to_end(&mut rest));
+            drop(socket.read_to_end(&mut rest));
         }
         assert!(rest.is_empty());
         assert!(TcpStream::connect(address).is_err(), "the port is closed");

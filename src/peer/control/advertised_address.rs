@@ -106,7 +106,7 @@ fn changed_address(
 mod tests {
     use super::{PROBE_ADDRESS, changed_address, detect};
     use crate::gossip::seeds::{ResolveError, Resolver, Seed};
-    use crate::transport::net::{BoxFuture, ByteStream, Net, PeerListener};
+    use crate::transport::net::{AsyncSocket, BoxFuture, Net, PeerListener};
     use std::io;
     use std::net::{IpAddr, SocketAddr};
 
@@ -114,7 +114,7 @@ mod tests {
     struct Routes(Vec<([u8; 3], IpAddr)>);
 
     impl Net for Routes {
-        fn connect(&self, _: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn ByteStream>>> {
+        fn connect(&self, _: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn AsyncSocket>>> {
             Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
         }
 

@@ -73,7 +73,7 @@ pub struct DemandNotice {
 
 /// The round trips that a member has measured.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LinkReport {
+pub struct PathReport {
     pub from: NodeProcess,
     pub measurements: Vec<Measurement>,
 }
@@ -185,7 +185,7 @@ pub enum RpcRequest {
     /// Measures a round trip, and asks the receiver to probe the suspects. The payload is ignored.
     Probe { suspects: Vec<NodeId> },
     /// For the leader, or for a voter that relays it.
-    ReportLinks(LinkReport),
+    ReportPaths(PathReport),
     /// The leader asks a voter which processes have sent it a lease request within this time.
     GetAlive { within_ns: u64 },
 }
@@ -202,7 +202,7 @@ impl RpcRequest {
                 | Self::GetVoters
                 | Self::GetAlive { .. }
                 | Self::Probe { .. }
-                | Self::ReportLinks(_)
+                | Self::ReportPaths(_)
                 | Self::FetchTable { .. }
                 | Self::TableUpdate
         )

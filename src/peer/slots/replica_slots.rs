@@ -225,8 +225,8 @@ impl SlotOwnership {
             return;
         };
 
-        // The plan avoids sick nodes and broken links, but the copies are needed again afterwards.
-        let is_avoided = member.is_sick() || !table.broken_links().is_empty();
+        // The plan avoids sick nodes and broken paths, but the copies are needed again afterwards.
+        let is_avoided = member.is_sick() || !table.broken_paths().is_empty();
         let may_return = is_avoided && table.awaits_node(self.hub.clock.unix_time());
         if table.is_placed() && !may_return && table.slots_due_to(id).is_empty() {
             self.apply(

@@ -1,7 +1,7 @@
 //! The gateway's links: opens them, and makes the cipher with which a worker continues after the
 //! handshake.
 //!
-//! A link carries a stream of bytes in Noise frames, without message headers.
+//! A link carries bytes in Noise frames, without message headers.
 //!
 //! Other connections end when the secret changes. A link must not, because the results of its
 //! pending writes would be unknown. So a node that gets a new secret sends a proof that it knows
@@ -85,7 +85,7 @@ pub(super) fn into_link(
     node: NodeProcess,
 ) -> Result<Link, DisconnectReason> {
     let NoiseSession {
-        stream,
+        socket,
         sending,
         receiving,
         handshake,
@@ -103,7 +103,7 @@ pub(super) fn into_link(
         next_change: next_change(secrets),
     };
     Ok(Link {
-        socket: into_transport(stream)?,
+        socket: into_transport(socket)?,
         cipher: Box::new(cipher),
         node,
     })

@@ -22,7 +22,7 @@ use tracing::{debug, error, warn};
 
 use super::frame::{IDENTIFY_PORT, LinkClass, MessageKind, PeerHello, WireMessage};
 use super::gateway::into_link;
-use super::net::{ByteStream, PeerListener};
+use super::net::{AsyncSocket, PeerListener};
 use crate::transport::connections::{PeerConnection, QueuedBytes, UnsentBytes};
 use crate::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
 use crate::transport::peer_error::PeerError;
@@ -51,11 +51,11 @@ pub(crate) async fn serve(
             _ = closed.wait_for(|is_closed| *is_closed) => return,
         };
         match accepted {
-            Ok((stream, from)) => {
+            Ok((socket, from)) => {
                 tokio::spawn(handle_connection(
                     inner.clone(),
                     handler.clone(),
-                    stream,
+                    socket,
                     from,
                     admission.admit(from.ip()),
                 ));
@@ -72,13 +72,13 @@ pub(crate) async fn serve(
 async fn handle_connection(
     inner: Arc<PoolState>,
     handler: Arc<dyn RequestHandler>,
-    stream: Box<dyn ByteStream>,
+    socket: Box<dyn AsyncSocket>,
     from: SocketAddr,
     displaced: Displaced,
 ) {
     let mut closed = inner.closed.subscribe();
     let serving = async {
-        let greeting = timeout(PEER_HANDSHAKE, accept_handshake(&inner, &*handler, stream));
+        let greeting = timeout(PEER_HANDSHAKE, accept_handshake(&inner, &*handler, socket));
         let session = tokio::select! {
             biased;
             greeted = greeting => greeted.unwrap_or(Err(PeerError::HandshakeTimeout.into()))?,
@@ -135,8 +135,8 @@ async fn handle_connection(
 struct InboundConnection {
     peer: PeerHello,
     identity: watch::Receiver<Identity>,
-    sender: EncryptedSender<WriteHalf<Box<dyn ByteStream>>>,
-    receiver: EncryptedReceiver<ReadHalf<Box<dyn ByteStream>>>,
+    sender: EncryptedSender<WriteHalf<Box<dyn AsyncSocket>>>,
+    receiver: EncryptedReceiver<ReadHalf<Box<dyn AsyncSocket>>>,
     /// For the link of a gateway, its place in the server's queue.
     link_place: Option<mpsc::OwnedPermit<Link>>,
 }
@@ -144,11 +144,11 @@ struct InboundConnection {
 async fn accept_handshake(
     inner: &Arc<PoolState>,
     handler: &dyn RequestHandler,
-    stream: Box<dyn ByteStream>,
+    socket: Box<dyn AsyncSocket>,
 ) -> Result<InboundConnection, DisconnectReason> {
     let secret = inner.secret.borrow().clone();
     let (mut sender, mut receiver) =
-        noise::respond(stream, &secret, inner.traffic(LinkClass::Control)).await?;
+        noise::respond(socket, &secret, inner.traffic(LinkClass::Control)).await?;
     let message = receiver.receive().await?;
     if message.kind != MessageKind::Hello {
         return Err(PeerError::Malformed.into());
@@ -300,7 +300,7 @@ struct InboundReader<'a> {
 impl InboundReader<'_> {
     async fn run(
         mut self,
-        mut receiver: EncryptedReceiver<ReadHalf<Box<dyn ByteStream>>>,
+        mut receiver: EncryptedReceiver<ReadHalf<Box<dyn AsyncSocket>>>,
     ) -> Result<Infallible, DisconnectReason> {
         loop {
             let WireMessage { kind, id, body } = receiver.receive().await?;
@@ -385,7 +385,7 @@ impl InboundReader<'_> {
 
 /// Sending direction of an inbound connection.
 async fn write_replies(
-    mut sender: EncryptedSender<WriteHalf<Box<dyn ByteStream>>>,
+    mut sender: EncryptedSender<WriteHalf<Box<dyn AsyncSocket>>>,
     mut queue: mpsc::Receiver<QueuedReply>,
     mut identity: watch::Receiver<Identity>,
     class: LinkClass,

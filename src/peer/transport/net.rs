@@ -1,6 +1,6 @@
 //! TCP between nodes behind a trait, so that tests can simulate the network.
 //!
-//! Only this file of the crate may use `tokio::net`. A connection is a raw byte stream; `noise` and
+//! Only this file of the crate may use `tokio::net`. A connection carries raw bytes; `noise` and
 //! `frame` authenticate the peer.
 
 use std::any::Any;
@@ -15,42 +15,44 @@ use tokio::time::timeout;
 
 use larder_base::limits::{PEER_BACKLOG, PEER_CONNECT, PEER_KEEPALIVE, PEER_PROBE_TIMEOUT};
 use larder_base::os::{OS, OperatingSystem};
-pub use larder_net::transport::ByteStream;
+pub use larder_net::transport::AsyncSocket;
 use larder_net::transport::Transport;
 
 /// A boxed future that can move between threads.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Removes a stream from this thread's reactor, for a worker.
-pub(crate) fn into_transport(stream: Box<dyn ByteStream>) -> io::Result<Transport> {
-    if !(&*stream as &dyn Any).is::<TcpStream>() {
-        return Ok(Transport::Simulated(stream));
+/// Removes a socket from this thread's reactor, for a worker.
+pub(crate) fn into_transport(socket: Box<dyn AsyncSocket>) -> io::Result<Transport> {
+    if !(&*socket as &dyn Any).is::<TcpStream>() {
+        return Ok(Transport::Simulated(socket));
     }
-    let stream = downcast(stream)?;
+    let socket = downcast(socket)?;
     // A node reads no further requests while a script runs. That must not end the connection.
-    OS.set_delivery_timeout(&SockRef::from(&*stream), None)?;
-    stream.into_std().map(Transport::Detached)
+    OS.set_delivery_timeout(&SockRef::from(&*socket), None)?;
+    socket.into_std().map(Transport::Detached)
 }
 
-/// Moves a stream of [`TcpNet`] to the reactor of the current thread. The streams of other networks
+/// Moves a socket of [`TcpNet`] to the reactor of the current thread. The sockets of other networks
 /// have no reactor.
-pub(crate) fn move_to_this_thread(stream: Box<dyn ByteStream>) -> io::Result<Box<dyn ByteStream>> {
-    if !(&*stream as &dyn Any).is::<TcpStream>() {
-        return Ok(stream);
+pub(crate) fn move_to_this_thread(
+    socket: Box<dyn AsyncSocket>,
+) -> io::Result<Box<dyn AsyncSocket>> {
+    if !(&*socket as &dyn Any).is::<TcpStream>() {
+        return Ok(socket);
     }
     Ok(Box::new(TcpStream::from_std(
-        downcast(stream)?.into_std()?,
+        downcast(socket)?.into_std()?,
     )?))
 }
 
-fn downcast(stream: Box<dyn Any>) -> io::Result<Box<TcpStream>> {
-    Ok(stream.downcast().map_err(|_| io::ErrorKind::Unsupported)?)
+fn downcast(socket: Box<dyn Any>) -> io::Result<Box<TcpStream>> {
+    Ok(socket.downcast().map_err(|_| io::ErrorKind::Unsupported)?)
 }
 
 /// A socket that accepts connections from peers.
 pub trait PeerListener: Send + Sync {
     /// Returns the next connection and its source address. Dropping the future loses no connection.
-    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn ByteStream>, SocketAddr)>>;
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn AsyncSocket>, SocketAddr)>>;
 
     /// Returns the address that the socket is bound to.
     fn local_addr(&self) -> io::Result<SocketAddr>;
@@ -59,7 +61,7 @@ pub trait PeerListener: Send + Sync {
 /// Access to the network.
 pub trait Net: Send + Sync + 'static {
     /// Connects to `to`, or fails within [`PEER_CONNECT`].
-    fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn ByteStream>>>;
+    fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn AsyncSocket>>>;
 
     /// Listens on `at`; port 0 selects a free port.
     fn listen(&self, at: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn PeerListener>>>;
@@ -73,14 +75,14 @@ pub trait Net: Send + Sync + 'static {
 pub struct TcpNet;
 
 impl Net for TcpNet {
-    fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn ByteStream>>> {
+    fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn AsyncSocket>>> {
         Box::pin(async move {
             let connecting = timeout(PEER_CONNECT, TcpStream::connect(to));
-            let stream = connecting
+            let socket = connecting
                 .await
                 .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-            configure_socket(&stream)?;
-            Ok(Box::new(stream) as Box<dyn ByteStream>)
+            configure_socket(&socket)?;
+            Ok(Box::new(socket) as Box<dyn AsyncSocket>)
         })
     }
 
@@ -120,11 +122,11 @@ struct TcpPeerListener {
 }
 
 impl PeerListener for TcpPeerListener {
-    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn ByteStream>, SocketAddr)>> {
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn AsyncSocket>, SocketAddr)>> {
         Box::pin(async move {
-            let (stream, from) = self.socket.accept().await?;
-            configure_socket(&stream)?;
-            Ok((Box::new(stream) as Box<dyn ByteStream>, from))
+            let (socket, from) = self.socket.accept().await?;
+            configure_socket(&socket)?;
+            Ok((Box::new(socket) as Box<dyn AsyncSocket>, from))
         })
     }
 
@@ -138,8 +140,8 @@ impl PeerListener for TcpPeerListener {
 ///
 /// Retransmissions keep an even pace. With a fifth of all packets lost, growing pauses let leases
 /// expire before the third attempt.
-fn configure_socket(stream: &TcpStream) -> io::Result<()> {
-    let socket = SockRef::from(stream);
+fn configure_socket(socket: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(socket);
     socket.set_tcp_nodelay(true)?;
     let keepalive = TcpKeepalive::new().with_time(PEER_KEEPALIVE);
     socket.set_tcp_keepalive(&keepalive.with_interval(PEER_KEEPALIVE))?;

@@ -31,7 +31,7 @@ use super::frame::{
     GREETING_BYTES, HEADER_BYTES, LinkClass, MessageKind, Reassembler, WireMessage, check_greeting,
 };
 use super::frame::{fragments, greeting};
-use super::net::{self, ByteStream};
+use super::net::{self, AsyncSocket};
 use crate::transport::connections::UnsentBytes;
 use crate::transport::peer_error::PeerError;
 use larder_base::cpu_yield::yield_cpu;
@@ -206,13 +206,13 @@ impl Traffic {
 
 /// The two directions of an encrypted connection.
 pub type Halves = (
-    EncryptedSender<WriteHalf<Box<dyn ByteStream>>>,
-    EncryptedReceiver<ReadHalf<Box<dyn ByteStream>>>,
+    EncryptedSender<WriteHalf<Box<dyn AsyncSocket>>>,
+    EncryptedReceiver<ReadHalf<Box<dyn AsyncSocket>>>,
 );
 
 /// Performs the handshake on a connection that this node opened.
 pub async fn initiate(
-    mut stream: Box<dyn ByteStream>,
+    mut socket: Box<dyn AsyncSocket>,
     secret: &ClusterSecret,
     class: LinkClass,
     traffic: &Arc<Traffic>,
@@ -225,14 +225,14 @@ pub async fn initiate(
     noise
         .write_message(&[], &mut opening[GREETING_BYTES..])
         .map_err(|_| PeerError::Malformed)?;
-    stream.write_all(&opening).await?;
+    socket.write_all(&opening).await?;
 
-    let theirs = read_greeting(&mut stream).await?;
+    let theirs = read_greeting(&mut socket).await?;
     check_greeting(&theirs, &secret.greeting)?;
     let mut answer = [0; HANDSHAKE_BYTES];
     // A peer that sends the same greeting and then closes has rejected the handshake: the secrets
     // differ.
-    read_exact(&mut stream, &mut answer)
+    read_exact(&mut socket, &mut answer)
         .await
         .map_err(|end| match end {
             DisconnectReason::PeerError(PeerError::Truncated) => {
@@ -243,24 +243,24 @@ pub async fn initiate(
     noise
         .read_message(&answer, &mut [])
         .map_err(|_| PeerError::WrongSecret)?;
-    into_halves(stream, noise, secret.psks[0], class, traffic)
+    into_halves(socket, noise, secret.psks[0], class, traffic)
 }
 
 /// Performs the handshake on an accepted connection. The first message then tells its link class.
 pub async fn respond(
-    mut stream: Box<dyn ByteStream>,
+    mut socket: Box<dyn AsyncSocket>,
     secret: &ClusterSecret,
     traffic: &Arc<Traffic>,
 ) -> Result<Halves, DisconnectReason> {
-    let theirs = read_greeting(&mut stream).await?;
+    let theirs = read_greeting(&mut socket).await?;
     let checked = check_greeting(&theirs, &secret.greeting);
     if matches!(checked, Err(PeerError::UnknownProtocol)) {
         return Err(PeerError::UnknownProtocol.into());
     }
     let mut request = [0; HANDSHAKE_BYTES];
-    read_exact(&mut stream, &mut request).await?;
+    read_exact(&mut socket, &mut request).await?;
     // Rejected peers get the greeting, too, so that they can report the reason.
-    stream.write_all(&secret.greeting).await?;
+    socket.write_all(&secret.greeting).await?;
     checked?;
     let mut attempts = secret
         .psks
@@ -277,30 +277,30 @@ pub async fn respond(
     noise
         .write_message(&[], &mut answer)
         .map_err(|_| PeerError::Malformed)?;
-    stream.write_all(&answer).await?;
-    into_halves(stream, noise, key, LinkClass::Control, traffic)
+    socket.write_all(&answer).await?;
+    into_halves(socket, noise, key, LinkClass::Control, traffic)
 }
 
 async fn read_greeting(
-    stream: &mut Box<dyn ByteStream>,
+    socket: &mut Box<dyn AsyncSocket>,
 ) -> Result<[u8; GREETING_BYTES], DisconnectReason> {
     let mut greeting = [0; GREETING_BYTES];
     // Port scans and health checks connect without sending anything. That is not an error.
-    let count = stream.read(&mut greeting).await?;
+    let count = socket.read(&mut greeting).await?;
     if count == 0 {
         return Err(DisconnectReason::Closed);
     }
-    read_exact(stream, &mut greeting[count..]).await?;
+    read_exact(socket, &mut greeting[count..]).await?;
     Ok(greeting)
 }
 
 /// Reads the whole buffer. An early end means that the connection broke, or that the peer rejected
 /// this node.
 async fn read_exact(
-    stream: &mut Box<dyn ByteStream>,
+    socket: &mut Box<dyn AsyncSocket>,
     into: &mut [u8],
 ) -> Result<(), DisconnectReason> {
-    match stream.read_exact(into).await {
+    match socket.read_exact(into).await {
         Ok(_) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
             Err(PeerError::Truncated.into())
@@ -310,7 +310,7 @@ async fn read_exact(
 }
 
 fn into_halves(
-    stream: Box<dyn ByteStream>,
+    socket: Box<dyn AsyncSocket>,
     noise: HandshakeState,
     key: SharedKey,
     class: LinkClass,
@@ -327,7 +327,7 @@ fn into_halves(
             .into_stateless_transport_mode()
             .map_err(|_| PeerError::Malformed)?,
     );
-    let (read, write) = tokio::io::split(stream);
+    let (read, write) = tokio::io::split(socket);
     let sender = EncryptedSender {
         write,
         encryptor: Encryptor::new(noise.clone()),
@@ -379,24 +379,24 @@ pub(super) struct Handshake {
 
 /// An encrypted connection without buffers.
 pub(super) struct NoiseSession {
-    pub stream: Box<dyn ByteStream>,
+    pub socket: Box<dyn AsyncSocket>,
     pub sending: FrameCipher,
     pub receiving: FrameCipher,
     pub handshake: Handshake,
 }
 
-impl EncryptedSender<WriteHalf<Box<dyn ByteStream>>> {
+impl EncryptedSender<WriteHalf<Box<dyn AsyncSocket>>> {
     /// Joins the two directions of a connection after a flush. Fails if the peer has sent more than
     /// was received.
     pub(super) fn into_session(
         self,
-        receiver: EncryptedReceiver<ReadHalf<Box<dyn ByteStream>>>,
+        receiver: EncryptedReceiver<ReadHalf<Box<dyn AsyncSocket>>>,
     ) -> Result<NoiseSession, PeerError> {
         if !receiver.decryptor.input.is_empty() {
             return Err(PeerError::Malformed);
         }
         Ok(NoiseSession {
-            stream: receiver.read.unsplit(self.write),
+            socket: receiver.read.unsplit(self.write),
             sending: self.encryptor.cipher,
             receiving: receiver.decryptor.cipher,
             handshake: self.handshake,

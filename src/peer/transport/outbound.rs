@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::frame::{IDENTIFY_PORT, LinkClass, MessageKind, PeerHello};
-use super::net::ByteStream;
+use super::net::AsyncSocket;
 use crate::transport::connections::PeerConnection;
 use crate::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
 use crate::transport::peer_error::PeerError;
@@ -158,8 +158,8 @@ pub(crate) struct OutboundConnection<'a> {
     class: LinkClass,
     to: SocketAddr,
     identity: watch::Receiver<Identity>,
-    pub sender: EncryptedSender<WriteHalf<Box<dyn ByteStream>>>,
-    pub receiver: EncryptedReceiver<ReadHalf<Box<dyn ByteStream>>>,
+    pub sender: EncryptedSender<WriteHalf<Box<dyn AsyncSocket>>>,
+    pub receiver: EncryptedReceiver<ReadHalf<Box<dyn AsyncSocket>>>,
 }
 
 /// Connects, encrypts and exchanges hellos.
@@ -176,14 +176,14 @@ pub(crate) async fn dial(
 
 /// Finds out which process listens at an address, over a connection that ends after the hellos.
 pub(crate) async fn identify(inner: &Arc<PoolState>, to: SocketAddr) -> Occupant {
-    let stream = match timeout(IDENTIFY_CONNECT, inner.net.connect(to)).await {
-        Ok(Ok(stream)) => stream,
+    let socket = match timeout(IDENTIFY_CONNECT, inner.net.connect(to)).await {
+        Ok(Ok(socket)) => socket,
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Occupant::None,
         _ => return Occupant::Unknown,
     };
     let greeting = greet(
         inner,
-        stream,
+        socket,
         SocketAddr::new(to.ip(), IDENTIFY_PORT),
         LinkClass::Control,
     );
@@ -209,12 +209,12 @@ pub(crate) async fn identify(inner: &Arc<PoolState>, to: SocketAddr) -> Occupant
 /// Encrypts a new connection and exchanges hellos.
 async fn greet(
     inner: &Arc<PoolState>,
-    stream: Box<dyn ByteStream>,
+    socket: Box<dyn AsyncSocket>,
     to: SocketAddr,
     class: LinkClass,
 ) -> Result<OutboundConnection<'_>, DisconnectReason> {
     let secret = inner.secret.borrow().clone();
-    let halves = noise::initiate(stream, &secret, class, inner.traffic(class)).await?;
+    let halves = noise::initiate(socket, &secret, class, inner.traffic(class)).await?;
     inner.failed_addresses.lock().remove(&to);
     let (mut sender, mut receiver) = halves;
     let mut identity = inner.identity.clone();
@@ -305,7 +305,7 @@ struct OutboundWriter<'a> {
     shared: &'a Shared,
     peer_id: NodeId,
     hello_params: (LinkClass, SocketAddr),
-    sender: EncryptedSender<WriteHalf<Box<dyn ByteStream>>>,
+    sender: EncryptedSender<WriteHalf<Box<dyn AsyncSocket>>>,
     next_id: u32,
 }
 
@@ -395,7 +395,7 @@ impl OutboundWriter<'_> {
 
 /// Receiving direction of an outbound connection.
 async fn receive(
-    mut receiver: EncryptedReceiver<ReadHalf<Box<dyn ByteStream>>>,
+    mut receiver: EncryptedReceiver<ReadHalf<Box<dyn AsyncSocket>>>,
     shared: &Shared,
     inner: &PoolState,
     peer: PeerHello,

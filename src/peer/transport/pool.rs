@@ -226,12 +226,12 @@ impl ConnectionPool {
     /// ends before the hello, which would replace an established connection.
     pub async fn probe(&self, address: SocketAddr) -> bool {
         let probing = async {
-            let Ok(stream) = self.inner.net.connect(address).await else {
+            let Ok(socket) = self.inner.net.connect(address).await else {
                 return false;
             };
             let secret = self.inner.secret.borrow().clone();
             let traffic = self.inner.traffic(LinkClass::Control);
-            noise::initiate(stream, &secret, LinkClass::Control, traffic)
+            noise::initiate(socket, &secret, LinkClass::Control, traffic)
                 .await
                 .is_ok()
         };

@@ -1,7 +1,7 @@
 //! Backpressure on clients that send requests without reading the replies.
 //!
 //! While more than `client-output-high-watermark` bytes of replies are unsent, the connection
-//! executes nothing and reads at most [`Config::backlog_bytes`]. Then the client's writes block. A
+//! executes nothing and reads at most [`Config::backpressure_bytes`]. Then the client blocks. A
 //! client that writes its whole pipeline before it reads would now wait forever, and so would the
 //! server. After [`DEADLOCK_MS`] without progress the connection therefore reads on, within the
 //! bound for one request and `client-query-buffer-limit`. From then on, requests run while they
@@ -40,7 +40,7 @@ pub(super) enum Backpressure {
     Normal,
     /// Neither side has made progress since the timer was started.
     Blocked(Pin<Box<Sleep>>),
-    /// Input is read beyond the backlog, because the connection was deadlocked.
+    /// Input is read beyond that bound, because the connection was deadlocked.
     Relaxed,
 }
 
@@ -60,7 +60,7 @@ fn read_ahead_bytes(worker: &WorkerLocal) -> usize {
     let room_bytes = worker.hub.client_bounds(config).room.max(0) as usize;
     (room_bytes / READ_AHEAD_DIVISOR)
         .max(READ_BYTES / 2)
-        .min(config.backlog_bytes())
+        .min(config.backpressure_bytes())
 }
 
 /// Limits the next reply on a link from a gateway, whatever the replies to other clients before it.
@@ -147,7 +147,7 @@ impl Connection {
         self.publish_input_memory();
         self.use_certificate(worker);
         let client = &self.guard.client;
-        let is_in_handshake = self.stream.is_in_handshake();
+        let is_in_handshake = self.socket.is_in_handshake();
         client.set(flag::HANDSHAKE, is_in_handshake);
         let has_share = worker
             .hub
@@ -162,14 +162,14 @@ impl Connection {
     }
 
     /// Reads on while the next request must wait, up to [`read_ahead_bytes`].
-    pub(super) fn read_backlog(
+    pub(super) fn read_while_waiting(
         &mut self,
         cx: &mut Context<'_>,
         scratch: &mut Scratch,
         budget: &mut TurnBudget,
     ) -> NextStep {
-        let backlog_bytes = read_ahead_bytes(&scratch.worker);
-        self.read_more(cx, scratch, budget, backlog_bytes)
+        let backpressure_bytes = read_ahead_bytes(&scratch.worker);
+        self.read_more(cx, scratch, budget, backpressure_bytes)
     }
 
     /// An empty buffer for the reply to a request that runs outside of a batch.
@@ -190,11 +190,11 @@ impl Connection {
         if self.is_unauthenticated() {
             return NextStep::Wait;
         }
-        let backlog_bytes = read_ahead_bytes(&scratch.worker);
+        let backpressure_bytes = read_ahead_bytes(&scratch.worker);
         if self.movable.input_ended
-            || self.movable.input.len() - self.movable.consumed < backlog_bytes
+            || self.movable.input.len() - self.movable.consumed < backpressure_bytes
         {
-            return self.read_backlog(cx, scratch, budget);
+            return self.read_while_waiting(cx, scratch, budget);
         }
         if self.movable.held.is_some() {
             // The client cannot read replies that wait for replicas.

@@ -146,7 +146,7 @@ impl Connection {
                 return if is_leaving && !blocked.is_offloaded {
                     NextStep::Close
                 } else {
-                    self.read_backlog(cx, scratch, budget)
+                    self.read_while_waiting(cx, scratch, budget)
                 };
             }
         }

@@ -31,7 +31,7 @@ impl Connection {
     /// Authenticates the session once, when the TLS handshake has ended.
     #[inline]
     pub(super) fn use_certificate(&mut self, worker: &WorkerLocal) {
-        if self.awaits_certificate && !self.stream.is_in_handshake() {
+        if self.awaits_certificate && !self.socket.is_in_handshake() {
             self.authenticate_by_certificate(worker);
         }
     }
@@ -40,7 +40,7 @@ impl Connection {
     fn authenticate_by_certificate(&mut self, worker: &WorkerLocal) {
         self.awaits_certificate = false;
         if worker.hub.config.load().tls_auth_clients_user == CertificateUser::CommonName
-            && let Some(name) = self.stream.peer_certificate().and_then(tls::common_name)
+            && let Some(name) = self.socket.peer_certificate().and_then(tls::common_name)
         {
             login::authenticate_certificate(&worker.hub, &mut self.movable.session, &name);
         }

@@ -114,7 +114,7 @@ impl Connection {
             return Some(NextStep::Close);
         }
         // Reading also notices when the client disconnects.
-        Some(self.read_backlog(cx, scratch, budget))
+        Some(self.read_while_waiting(cx, scratch, budget))
     }
 
     /// Continues a blocking command on another node, after its slot has migrated there.

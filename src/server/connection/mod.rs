@@ -11,7 +11,7 @@
 //!   reads or [`YIELD_AFTER_WRITES`] writes. So a long pipeline does not delay the worker's other
 //!   clients.
 //! - While more than `client-output-high-watermark` bytes of replies are unsent, no request is
-//!   executed, and at most `Config::backlog_bytes` of input are read. `backpressure` lifts the
+//!   executed, and at most `Config::backpressure_bytes` of input are read. `backpressure` lifts the
 //!   latter bound for a client that sends on without reading.
 //! - `client-query-buffer-limit` bounds all unprocessed input.
 //! - Large requests and replies first take their memory from the ledger (`read_buffer`).
@@ -53,7 +53,7 @@ use tokio::time::Sleep;
 use tracing::debug;
 
 use crate::net::listener::ListenerKind;
-use crate::net::stream::ClientStream;
+use crate::net::socket::ClientSocket;
 use larder_base::limits::{
     READ_BYTES, WRITE_SLICES, YIELD_AFTER_READS, YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES,
 };
@@ -80,7 +80,7 @@ use crate::connection::scratch::{ClientGuard, Scratch, reply_buffer};
 
 /// One client with its socket, polled by a `ConnectionTask`.
 pub(crate) struct Connection {
-    stream: ClientStream,
+    socket: ClientSocket,
     movable: MovableState,
     /// Input in the worker's `ReadBatch`, to be executed in the next poll.
     batched: Option<BatchedInput>,
@@ -133,7 +133,7 @@ impl Connection {
     /// Creates the connection for a socket that is registered with the reactor of this thread.
     pub(crate) fn new(
         guard: ClientGuard,
-        stream: ClientStream,
+        socket: ClientSocket,
         listener_kind: ListenerKind,
         fence: Option<Fence>,
     ) -> Self {
@@ -158,19 +158,19 @@ impl Connection {
             ClientNetwork::Internal
         };
 
-        Self::with_state(guard, stream, MovableState::new(session, fence))
+        Self::with_state(guard, socket, MovableState::new(session, fence))
     }
 
     /// As [`Self::new`], for the link of a gateway.
-    pub(crate) fn for_link(guard: ClientGuard, stream: ClientStream, fence: Fence) -> Self {
+    pub(crate) fn for_link(guard: ClientGuard, socket: ClientSocket, fence: Fence) -> Self {
         let session = Session::for_link(Arc::clone(&guard.client));
-        Self::with_state(guard, stream, MovableState::new(session, Some(fence)))
+        Self::with_state(guard, socket, MovableState::new(session, Some(fence)))
     }
 
-    fn with_state(guard: ClientGuard, stream: ClientStream, movable: MovableState) -> Self {
+    fn with_state(guard: ClientGuard, socket: ClientSocket, movable: MovableState) -> Self {
         Self {
-            awaits_certificate: stream.is_in_handshake(),
-            stream,
+            awaits_certificate: socket.is_in_handshake(),
+            socket,
             movable,
             batched: None,
             backpressure: Backpressure::Normal,
@@ -256,7 +256,7 @@ impl Connection {
             .as_ref()
             .is_some_and(|pipeline| self.pause.is_some() || pipeline.has_retries())
         {
-            self.movable.input_ended |= self.stream.has_ended();
+            self.movable.input_ended |= self.socket.has_ended();
             if self.pause.is_some()
                 && self.movable.input_ended
                 && !self.movable.session.outlasts_client
@@ -448,7 +448,7 @@ impl Connection {
 
     /// Closes the connection after all replies were sent.
     fn close_gracefully(&mut self) -> NextStep {
-        self.stream.close_gracefully();
+        self.socket.close_gracefully();
         NextStep::Close
     }
 
@@ -518,7 +518,7 @@ impl Connection {
         }
 
         let previous_bytes = reply.pending_bytes();
-        let outcome = write(&mut self.stream, cx, reply, held_bytes);
+        let outcome = write(&mut self.socket, cx, reply, held_bytes);
         let remaining_bytes = reply.pending_bytes();
         if remaining_bytes < previous_bytes {
             stats.writes_processed.add(1);
@@ -610,7 +610,7 @@ impl Connection {
 /// Writes all but the last `held_bytes` of the reply, until the socket accepts no more or the
 /// poll's share is written. In these cases the task is woken when it can continue.
 fn write(
-    stream: &mut ClientStream,
+    socket: &mut ClientSocket,
     cx: &mut Context<'_>,
     reply: &mut Reply,
     held_bytes: usize,
@@ -618,7 +618,7 @@ fn write(
     for _ in 0..YIELD_AFTER_WRITES {
         let sendable_bytes = reply.pending_bytes() - held_bytes;
         if sendable_bytes == 0 {
-            ready!(stream.poll_flush(cx))?;
+            ready!(socket.poll_flush(cx))?;
             // The socket will not wake the task for held replies. The replicas do, through
             // `held_bytes`.
             return if held_bytes == 0 {
@@ -629,11 +629,11 @@ fn write(
         }
 
         let written = ready!(match reply.contiguous() {
-            Some(bytes) => stream.poll_write(cx, &[IoSlice::new(&bytes[..sendable_bytes])]),
+            Some(bytes) => socket.poll_write(cx, &[IoSlice::new(&bytes[..sendable_bytes])]),
             None => {
                 let mut slices = [IoSlice::new(&[]); WRITE_SLICES];
                 let filled = reply.slices_within(sendable_bytes, &mut slices);
-                stream.poll_write(cx, &slices[..filled])
+                socket.poll_write(cx, &slices[..filled])
             }
         })?;
         if written == 0 {
@@ -643,7 +643,7 @@ fn write(
     }
 
     if reply.is_empty() {
-        return stream.poll_flush(cx);
+        return socket.poll_flush(cx);
     }
     yield_task(cx);
     Poll::Pending

@@ -102,7 +102,7 @@ impl Connection {
         if self.is_unauthenticated() {
             NextStep::Wait
         } else {
-            self.read_backlog(cx, scratch, budget)
+            self.read_while_waiting(cx, scratch, budget)
         }
     }
 

@@ -54,7 +54,7 @@ impl Connection {
             scanned,
             output,
         } = scratch;
-        let length = match self.stream.poll_read(cx, input) {
+        let length = match self.socket.poll_read(cx, input) {
             Poll::Pending => return self.on_no_input(),
             Poll::Ready(Ok(length)) if length > 0 => length,
             Poll::Ready(end) => return self.on_read_end(end),
@@ -175,7 +175,7 @@ impl Connection {
         if let Err(next) = self.grow_input(cx, scratch) {
             return next;
         }
-        match self.stream.poll_read_append(cx, &mut self.movable.input) {
+        match self.socket.poll_read_append(cx, &mut self.movable.input) {
             Poll::Pending => self.on_no_input(),
             Poll::Ready(Ok(length)) if length > 0 => {
                 self.count_read(&scratch.worker, length);
@@ -408,10 +408,10 @@ impl Connection {
 
         // A client that goes on sending must learn that no further reply will come.
         if self.movable.unsent.is_none() {
-            self.stream.close_sending();
+            self.socket.close_sending();
         }
 
-        match self.stream.poll_read(cx, &mut scratch.input) {
+        match self.socket.poll_read(cx, &mut scratch.input) {
             Poll::Pending => return self.on_no_input(),
             Poll::Ready(Ok(0)) => self.movable.state = ConnectionState::Closing,
             Poll::Ready(Ok(length)) => self.count_read(&scratch.worker, length),

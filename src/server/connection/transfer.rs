@@ -23,7 +23,7 @@ use super::movable::MovableState;
 use super::{Connection, ConnectionState};
 use crate::connection::scratch::{ClientGuard, WorkerContext};
 use crate::net::listener::{Handoff, HandoffOrigin};
-use crate::net::stream::ClientStream;
+use crate::net::socket::ClientSocket;
 use larder_base::rng::Rng;
 use larder_command::dispatch::execute::close_session;
 use larder_hub::clients::Client;
@@ -129,7 +129,7 @@ impl Drop for ConnectionSlot {
             return;
         };
         let Connection {
-            stream,
+            socket,
             movable,
             batched,
             pipeline,
@@ -140,7 +140,7 @@ impl Drop for ConnectionSlot {
             self.context.batch.release();
         }
         end_session(&guard, movable);
-        drop((stream, pipeline));
+        drop((socket, pipeline));
         drop(guard);
         self.context.thread.on_connection_closed();
     }
@@ -215,12 +215,12 @@ impl Connection {
             self.movable.unsent = Some(replies).filter(|replies| !replies.is_empty());
         }
         let Self {
-            stream,
+            socket,
             mut movable,
             mut guard,
             ..
         } = self;
-        let socket = match stream.into_accepted() {
+        let socket = match socket.into_accepted() {
             Ok(socket) => socket,
             Err(error) => {
                 warn!(
@@ -249,9 +249,9 @@ impl Connection {
     }
 
     /// Continues a connection on this thread.
-    pub(crate) fn resume(guard: ClientGuard, stream: ClientStream, moved: MovedConnection) -> Self {
+    pub(crate) fn resume(guard: ClientGuard, socket: ClientSocket, moved: MovedConnection) -> Self {
         let now_ms = guard.context.hub.clock.wall_ms();
-        let mut connection = Self::with_state(guard, stream, moved.movable);
+        let mut connection = Self::with_state(guard, socket, moved.movable);
         // A pause that still lasts starts again before the next request.
         connection.pause = moved.is_paused.then(|| Box::pin(sleep(Duration::ZERO)));
         if let Some(blocked) = &mut connection.movable.blocked {

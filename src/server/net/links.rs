@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd;
 use tokio::sync::mpsc;
 
 use crate::net::listener::{Acceptor, Handoff, HandoffOrigin};
-use crate::net::stream::AcceptedSocket;
+use crate::net::socket::AcceptedSocket;
 use larder_base::limits::GATEWAY_LINKS_MAX;
 use larder_gateway::LinkSocket;
 use larder_hub::clients::{NewClient, flag, signal};

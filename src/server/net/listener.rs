@@ -24,7 +24,7 @@ use tokio::time::sleep;
 use tracing::{debug, warn};
 
 use crate::connection::transfer::MovedConnection;
-use crate::net::stream::AcceptedSocket;
+use crate::net::socket::AcceptedSocket;
 use crate::net::tls::TlsSocket;
 use crate::worker::WorkerHandle;
 use larder_base::limits::{ACCEPT_BACKOFF_MS, ADMIN_CLIENTS_MAX};

@@ -79,10 +79,10 @@ impl TlsSocket {
 
     /// The verified certificate of the client, after the handshake.
     pub(crate) fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
-        let Phase::Established(stream) = &self.0 else {
+        let Phase::Established(socket) = &self.0 else {
             return None;
         };
-        stream.get_ref().1.peer_certificates()?.first()
+        socket.get_ref().1.peer_certificates()?.first()
     }
 
     pub(crate) fn is_in_handshake(&self) -> bool {
@@ -92,7 +92,7 @@ impl TlsSocket {
     fn transport(&mut self) -> Option<&mut Transport> {
         match &mut self.0 {
             Phase::Handshake(handshake) => handshake.accept.get_mut(),
-            Phase::Established(stream) => Some(stream.get_mut().0),
+            Phase::Established(socket) => Some(socket.get_mut().0),
             Phase::Failed => None,
         }
     }
@@ -119,16 +119,16 @@ impl TlsSocket {
             self.0 = Phase::Established(Box::new(outcome?));
         }
         Poll::Ready(match &mut self.0 {
-            Phase::Established(stream) => Ok(Pin::new(&mut **stream)),
+            Phase::Established(socket) => Ok(Pin::new(&mut **socket)),
             _ => Err(io::ErrorKind::NotConnected.into()),
         })
     }
 
     /// Announces the end of the session, if the socket accepts that at once. Returns the socket.
     pub fn close(&mut self) -> Option<&TcpStream> {
-        if let Phase::Established(stream) = &mut self.0 {
+        if let Phase::Established(socket) = &mut self.0 {
             // The client then sees only the end of the connection.
-            let _ = Pin::new(stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));
+            let _ = Pin::new(socket).poll_shutdown(&mut Context::from_waker(Waker::noop()));
         }
         self.transport()?.registered()
     }

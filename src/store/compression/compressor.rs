@@ -71,7 +71,7 @@ pub(super) enum SweepScope {
 /// What a database's last sweep has left undone, and what has happened since its start. Sizes are
 /// estimates, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct SweepBacklog {
+pub(crate) struct Unswept {
     /// The hashes that are plain because of an edit.
     pub(super) edited_bytes: usize,
     /// The growth by writes and edits.
@@ -109,7 +109,7 @@ pub(crate) struct Compressor {
     /// The writes that the schedule has not counted yet.
     pub(super) written: Written,
     pub(super) sweep: Option<SweepCursor>,
-    pub(super) backlog: SweepBacklog,
+    pub(super) unswept: Unswept,
     /// Whether edited hashes may all stay plain, as of the last maintenance.
     pub(super) has_room: bool,
     /// The growth by edits for which their writer has yet to sweep.
@@ -130,7 +130,7 @@ impl Default for Compressor {
             has_room: false,
             taken_bytes: 0,
             owed_bytes: 0,
-            backlog: SweepBacklog::default(),
+            unswept: Unswept::default(),
         }
     }
 }
@@ -260,8 +260,8 @@ impl Compressor {
     pub(crate) fn count_edit(&mut self, before: usize, after: usize) {
         let bytes = after.saturating_sub(before + std::mem::take(&mut self.taken_bytes));
         if self.concerns(after) {
-            self.backlog.edited_bytes += bytes;
-            self.backlog.added_bytes += bytes;
+            self.unswept.edited_bytes += bytes;
+            self.unswept.added_bytes += bytes;
             self.owed_bytes += bytes;
         }
     }
@@ -273,7 +273,7 @@ impl Compressor {
         self.written.binary_values += u64::from(candidate.is_binary);
         self.written.plain_bytes += candidate.plain.len() as u64;
         self.written.stored_bytes += stored_bytes as u64;
-        self.backlog.added_bytes += stored_bytes;
+        self.unswept.added_bytes += stored_bytes;
     }
 }
 

@@ -15,7 +15,7 @@ use super::status::{CompressionStats, Estimate, Mode, State};
 use super::sweep::{Sweeper, TURNOVER_SHARE};
 use super::training::{self, VALUES_MIN};
 use super::values::{DICTIONARIES_MAX, Totals};
-use crate::keyspace::{BACKGROUND_LOCK_WAIT, Backlog, Keyspace};
+use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, PendingWork};
 use crate::shard::Shard;
 use larder_base::clock::thread_cpu_ns;
 use larder_base::rng::Rng;
@@ -384,7 +384,7 @@ impl Keyspace {
         self.train();
         drop(turn);
         for shard in 0..self.shards() {
-            while self.maintain(shard, now_ms, false) != Backlog::None {}
+            while self.maintain(shard, now_ms, false) != PendingWork::None {}
         }
     }
 
@@ -438,7 +438,7 @@ impl Keyspace {
         let mut written = Written::default();
         let mut lacking_bytes = 0;
         for db in shard.dbs_mut() {
-            lacking_bytes += db.compressor.backlog.lacking_bytes;
+            lacking_bytes += db.compressor.unswept.lacking_bytes;
             totals.add(db.table.compressed_values.totals);
             written = written + std::mem::take(&mut db.compressor.written);
         }

@@ -148,7 +148,7 @@ impl Keyspace {
         for db in shard.dbs_mut() {
             db.compressor.has_room = has_room;
             // A sweep visits all entries, so it waits for more than a little room.
-            if db.compressor.backlog.lacking_bytes > 0
+            if db.compressor.unswept.lacking_bytes > 0
                 && db.compressor.sweep.is_none()
                 && room_bytes > self.ledger.budget().last_eighth() / 4
             {

@@ -14,7 +14,7 @@
 use std::sync::atomic::Ordering;
 
 use super::codec::PLAIN_BYTES_MAX;
-use super::compressor::{SweepBacklog, SweepCursor, SweepScope};
+use super::compressor::{SweepCursor, SweepScope, Unswept};
 use crate::db::Db;
 use crate::db::compress::NewCompressedValue;
 use crate::entry;
@@ -99,11 +99,11 @@ impl<'a> Sweeper<'a> {
         let lacking_bytes = if cursor.scope == SweepScope::All {
             0
         } else {
-            compressor.backlog.lacking_bytes
+            compressor.unswept.lacking_bytes
         };
-        compressor.backlog = SweepBacklog {
+        compressor.unswept = Unswept {
             lacking_bytes,
-            ..SweepBacklog::default()
+            ..Unswept::default()
         };
         compressor.sweep = Some(cursor);
     }
@@ -113,7 +113,7 @@ impl<'a> Sweeper<'a> {
     pub(super) fn hurry(&mut self, share: usize) -> bool {
         let compressor = &self.db.compressor;
         let edited_bytes = compressor
-            .backlog
+            .unswept
             .edited_bytes
             .max(compressor.sweep.map_or(0, |cursor| cursor.edited_bytes));
         let has_work = edited_bytes > self.db.used_bytes() / share;
@@ -133,12 +133,12 @@ impl<'a> Sweeper<'a> {
     }
 
     fn begin_if_due(&mut self) {
-        let SweepBacklog {
+        let Unswept {
             edited_bytes,
             added_bytes,
             futile_bytes,
             ..
-        } = self.db.compressor.backlog;
+        } = self.db.compressor.unswept;
         if std::mem::take(self.db.table.compressed_values.has_unreadable.get_mut()) {
             self.begin(SweepCursor {
                 verifies: true,
@@ -227,7 +227,7 @@ impl<'a> Sweeper<'a> {
                 let is_edited = entry::is_raw(table.arena.cell(handle));
                 if is_in_use || is_edited && cursor.scope == SweepScope::IdleHashes {
                     if hash.may_flatten() {
-                        self.db.compressor.backlog.edited_bytes +=
+                        self.db.compressor.unswept.edited_bytes +=
                             table.footprint(handle).min(PLAIN_BYTES_MAX);
                     }
                     entry::clear_raw(self.db.table.arena.cell_mut(handle));
@@ -272,7 +272,7 @@ impl<'a> Sweeper<'a> {
                     },
                 )
             }
-            None => compressor.backlog.futile_bytes += buffer.len(),
+            None => compressor.unswept.futile_bytes += buffer.len(),
         }
         plain_bytes.max(buffer.len())
     }
@@ -315,7 +315,7 @@ impl<'a> Sweeper<'a> {
         let growth_bytes = new_bytes.saturating_sub(compressed.content().len());
         // If the arena is full, the entry stays as it is.
         if growth_bytes > 0 && !cursor.may_grow {
-            compressor.backlog.lacking_bytes += growth_bytes;
+            compressor.unswept.lacking_bytes += growth_bytes;
         } else if let Some(block) = block {
             _ = self.db.convert_to_compressed(
                 handle,

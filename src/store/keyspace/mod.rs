@@ -79,7 +79,7 @@ enum DeferredDrop {
 
 /// The background work that a shard still has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Backlog {
+pub enum PendingWork {
     None,
     /// Defragmentation, a sweep, or a rebuild of the eviction queues. None of them is
     /// urgent.
@@ -479,10 +479,10 @@ impl Keyspace {
 
     /// Runs one slice of maintenance on a shard: expiry and eviction if `may_remove`, queue
     /// rebuild, sweep and defragmentation. Returns the kind of work that remains.
-    pub fn maintain(&self, shard: usize, now_ms: u64, may_remove: bool) -> Backlog {
+    pub fn maintain(&self, shard: usize, now_ms: u64, may_remove: bool) -> PendingWork {
         // A long command must not stop the worker that only maintains its shard.
         let Some(mut guard) = self.try_lock_for(shard, BACKGROUND_LOCK_WAIT) else {
-            return Backlog::None;
+            return PendingWork::None;
         };
         let is_reserved = self.is_reserved(shard);
         let is_active = self.active_expire.load(Ordering::Relaxed)
@@ -526,9 +526,9 @@ impl Keyspace {
         drop(guard);
         removals |= may_remove && self.reclaimer(shard).drain();
         match (removals || housekeeping && is_tight, housekeeping) {
-            (true, _) => Backlog::MemoryPressure,
-            (false, true) => Backlog::Housekeeping,
-            (false, false) => Backlog::None,
+            (true, _) => PendingWork::MemoryPressure,
+            (false, true) => PendingWork::Housekeeping,
+            (false, false) => PendingWork::None,
         }
     }
 

@@ -91,7 +91,7 @@ class RevokedTokens(WebServer):
         return self.fetch("POST", "/logout", Authorization=f"Bearer {token['text']}")
 
 
-class Backlog(Visited):
+class QueuedJobs(Visited):
     """A job has a number as its argument. The jobs take memory only while no worker runs."""
 
     database = 1
@@ -103,15 +103,15 @@ class Backlog(Visited):
         return self.call(number)
 
 
-class RQ(Backlog, workloads.RQ):
+class RQ(QueuedJobs, workloads.RQ):
     title = "RQ's jobs"
 
 
-class Celery(Backlog, workloads.Celery):
+class Celery(QueuedJobs, workloads.Celery):
     title = "Celery's jobs"
 
 
-class Sidekiq(Backlog, workloads.Sidekiq):
+class Sidekiq(QueuedJobs, workloads.Sidekiq):
     title = "Sidekiq's jobs"
 
 

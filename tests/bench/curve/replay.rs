@@ -6,7 +6,7 @@ use larder::store::curve::forecast::{Prediction, ReadTotals};
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::eviction::policy::Policy;
 use larder::store::key::ShardMap;
-use larder::store::keyspace::{Backlog, Keyspace};
+use larder::store::keyspace::{Keyspace, PendingWork};
 
 /// Largest accepted difference between a predicted and a measured hit ratio, in points.
 pub const ACCEPTED_POINTS: f64 = 1.5;
@@ -60,7 +60,7 @@ pub fn replay(workload: Workload<'_>, limit_bytes: u64, samples: u64) -> Outcome
             simulation_bytes = simulation_bytes.max(sampler.curve.bytes());
         }
         for shard in 0..real.shards() {
-            while real.maintain(shard, now_ms, true) == Backlog::MemoryPressure {}
+            while real.maintain(shard, now_ms, true) == PendingWork::MemoryPressure {}
         }
         for (at, &number) in requests.iter().enumerate() {
             now_ms += u64::from(at.is_multiple_of(REQUESTS_PER_MS));

@@ -11,7 +11,7 @@ use larder::cluster::slot_table::in_sync::ReplicaChange;
 use larder::cluster::slot_table::{Member, SlotTable, TableChange};
 use larder::peer::slots::ownership::SlotOwnership;
 use larder::store::eviction::policy::Policy;
-use larder::store::keyspace::Backlog;
+use larder::store::keyspace::PendingWork;
 
 use crate::in_process::migration_target::copy_slot;
 use crate::in_process::nodes::{
@@ -252,7 +252,7 @@ fn a_new_owner_evicts_no_key_before_its_log_has_begun() {
     let hub = &other.node.hub;
     let keys_after_eviction = || {
         for shard in 0..hub.keyspace.shards() {
-            while hub.keyspace.maintain(shard, hub.clock.wall_ms(), true) != Backlog::None {}
+            while hub.keyspace.maintain(shard, hub.clock.wall_ms(), true) != PendingWork::None {}
         }
         let _ = hub
             .keyspace

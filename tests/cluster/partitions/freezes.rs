@@ -10,7 +10,7 @@ use crate::partitions::whole_writes::{NEVER_BUSY, PairClients};
 use crate::partitions::{assert_linearizable, flags, history};
 use support::client::Client;
 use support::cluster::Cluster;
-use support::namespaces::{self, LinkFaults, Network};
+use support::namespaces::{self, Network, NetworkFaults};
 
 const NODES: usize = 3;
 /// The number of nodes in each freeze, and its length in ms. After five seconds in a script, a
@@ -78,7 +78,7 @@ fn freezes_of_some_or_all_nodes_leave_every_script_whole() {
     if !namespaces::are_possible() {
         return;
     }
-    let network = Arc::new(Network::slow(NODES, LinkFaults::LOCAL));
+    let network = Arc::new(Network::slow(NODES, NetworkFaults::LOCAL));
     let cluster = Cluster::start_on(&network, 0, NODES, &flags(NEVER_BUSY));
     cluster.wait_ok();
     let watch = Watch::start_with(&network, &cluster, false);

@@ -1,5 +1,5 @@
 //! Reads through the gateways stay linearizable during failovers, and while a primary is alive
-//! behind a cut link.
+//! behind a cut path.
 //!
 //! Each key has a reader and a writer at each gateway, so that a request which is held stops no
 //! other.
@@ -125,7 +125,7 @@ fn inject(
     let others: Vec<usize> = (1..NODES).map(|step| (victim + step) % NODES).collect();
     match fault {
         Fault::OneWayCut => network.drop_frames(&[victim], &others[..1]),
-        // The links are cut one after the other, and the leader's comes first. A node that still
+        // The paths are cut one after the other, and the leader's comes first. A node that still
         // hears the leader would rightly remove its silent replica, and its own failure would then
         // be a second one, which loses keys.
         Fault::Deaf => network.drop_frames(&[others[1], others[0]], &[victim]),

@@ -11,8 +11,8 @@ mod endurance;
 mod freezes;
 mod gateway_reads;
 pub mod history;
-mod links;
 mod locks;
+mod paths;
 mod probe;
 mod scale;
 mod sick_machines;
@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 use history::{NEVER, Observation};
 use probe::{KEYS, Watch};
 use support::cluster::{Cluster, SECRET, SHORT_TIMEOUT};
-use support::namespaces::{self, LinkFaults, Network};
+use support::namespaces::{self, Network, NetworkFaults};
 use support::nightly::assert_within;
 
 /// The same if the leader was cut off.
@@ -147,7 +147,7 @@ fn a_majority_serves_all_slots_without_the_leader() {
     if !namespaces::are_possible() {
         return;
     }
-    let network = Arc::new(Network::slow(5, LinkFaults::LOCAL));
+    let network = Arc::new(Network::slow(5, NetworkFaults::LOCAL));
     let cluster = Cluster::start_on(&network, 0, 5, &flags(NO_GRACE));
     cluster.wait_ok();
     let lost = with_leader(&cluster);
@@ -229,7 +229,7 @@ fn slot_owners(cluster: &Cluster) -> String {
 
 /// Observes five nodes on a slow network. Returns the number of nodes declared dead, and the most
 /// leases that one node lost per minute. One pause of the machine can cost each node a lease.
-fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
+fn run_with_faults(faults: NetworkFaults) -> Option<(f64, f64)> {
     if !namespaces::are_possible() || !support::tool::is_installed("python3", &["--version"]) {
         return None;
     }
@@ -257,7 +257,7 @@ fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
         .map(|node| longest_gap(&seen, node, from_ns))
         .max()
         .unwrap_or_default();
-    let LinkFaults {
+    let NetworkFaults {
         delay_ms,
         jitter_ms,
         loss_percent,
@@ -282,11 +282,11 @@ fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
 #[test]
 #[ignore = "nightly: a pause of the machine looks like a failover"]
 fn a_slow_and_lossy_network_causes_no_failover() {
-    let Some((declared_dead, expired)) = run_with_faults(LinkFaults {
+    let Some((declared_dead, expired)) = run_with_faults(NetworkFaults {
         delay_ms: 50.0,
         jitter_ms: 50,
         loss_percent: 5,
-        ..LinkFaults::default()
+        ..NetworkFaults::default()
     }) else {
         return;
     };
@@ -305,11 +305,11 @@ fn a_slow_and_lossy_network_causes_no_failover() {
 #[test]
 #[ignore = "nightly: the result is a matter of luck, and says most over ten minutes"]
 fn losing_a_fifth_of_all_packets_causes_few_failovers() {
-    let Some((declared_dead, _)) = run_with_faults(LinkFaults {
+    let Some((declared_dead, _)) = run_with_faults(NetworkFaults {
         delay_ms: 50.0,
         jitter_ms: 50,
         loss_percent: 20,
-        ..LinkFaults::default()
+        ..NetworkFaults::default()
     }) else {
         return;
     };

@@ -15,7 +15,7 @@ use crate::partitions::probe::{KEYS, Watch};
 use crate::partitions::{assert_linearizable, fault_duration, flags, history, say, serve_all};
 use support::client::{self, Client};
 use support::cluster::Cluster;
-use support::namespaces::{self, LinkFaults, Network};
+use support::namespaces::{self, Network, NetworkFaults};
 use support::paths::in_repository;
 use support::program::larder_path;
 use support::tool;
@@ -24,7 +24,7 @@ const NODES: usize = 3;
 /// A process with a tenth of a core runs for so long, and then waits for so long.
 const QUOTA: Duration = Duration::from_millis(10);
 const THROTTLED: Duration = Duration::from_millis(90);
-/// The size of the pages that fill a narrow link, and the number of clients that write them.
+/// The size of the pages that fill a narrow network, and the number of clients that write them.
 const PAGE_BYTES: usize = 20_000;
 const PAGE_WRITERS: usize = 32;
 /// Number of pages of each client, and its pause between two of them.
@@ -33,7 +33,7 @@ const PAGE_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug)]
 enum Ailment {
-    Link(LinkFaults),
+    Link(NetworkFaults),
     CpuQuota,
     /// The disks of all nodes are slow, also in the election that follows.
     SlowDisks {
@@ -87,8 +87,8 @@ fn write_pages(mut connection: Client, writer: usize) {
 fn sicken(network: &Network, cluster: &Cluster, victim: usize, ailment: Ailment) {
     match ailment {
         Ailment::Link(faults) => {
-            network.spoil_link(victim, faults);
-            // A narrow link does no harm until it is full.
+            network.spoil_network(victim, faults);
+            // A narrow network does no harm until it is full.
             if faults.mbit_per_s > 0 {
                 for writer in 0..PAGE_WRITERS {
                     let connection = cluster.connect(victim);
@@ -115,7 +115,7 @@ fn sicken(network: &Network, cluster: &Cluster, victim: usize, ailment: Ailment)
 
 /// The victim is the node so many places after the leader.
 fn check_history(ailment: Ailment, after_leader: usize) {
-    let network = Arc::new(Network::slow(NODES, LinkFaults::LOCAL));
+    let network = Arc::new(Network::slow(NODES, NetworkFaults::LOCAL));
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = Cluster::prepare_on(&network, 0, &flags(&["--dir", "{dir}"]));
     if matches!(ailment, Ailment::SlowDisks { .. }) {
@@ -164,27 +164,27 @@ fn check_leader_and_follower(ailment: Ailment) {
 #[test]
 #[ignore = "nightly"]
 fn no_write_is_lost_with_a_node_whose_packets_are_late() {
-    check_leader_and_follower(Ailment::Link(LinkFaults {
+    check_leader_and_follower(Ailment::Link(NetworkFaults {
         delay_ms: 100.0,
-        ..LinkFaults::default()
+        ..NetworkFaults::default()
     }));
 }
 
 #[test]
 #[ignore = "nightly"]
 fn no_write_is_lost_with_a_node_that_loses_packets() {
-    check_leader_and_follower(Ailment::Link(LinkFaults {
+    check_leader_and_follower(Ailment::Link(NetworkFaults {
         loss_percent: 30,
-        ..LinkFaults::default()
+        ..NetworkFaults::default()
     }));
 }
 
 #[test]
 #[ignore = "nightly"]
-fn no_write_is_lost_with_a_node_whose_link_is_full() {
-    check_leader_and_follower(Ailment::Link(LinkFaults {
+fn no_write_is_lost_with_a_node_whose_network_is_full() {
+    check_leader_and_follower(Ailment::Link(NetworkFaults {
         mbit_per_s: 10,
-        ..LinkFaults::default()
+        ..NetworkFaults::default()
     }));
 }
 

@@ -17,7 +17,7 @@ use crate::partitions::probe::Watch;
 use crate::partitions::whole_writes::{NEVER_BUSY, PairClients};
 use crate::partitions::{duration_from_env, flags, history, say};
 use support::cluster::Cluster;
-use support::namespaces::{self, LinkFaults, Network};
+use support::namespaces::{self, Network, NetworkFaults};
 use support::{nightly, tool};
 
 /// Longest fault. A node is replaced within a second.
@@ -91,7 +91,7 @@ pub fn inject(
 /// Runs the faults on the cluster that `start` returns. `None` without namespaces.
 fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Findings> {
     let network =
-        namespaces::are_possible().then(|| Arc::new(Network::slow(6, LinkFaults::LOCAL)))?;
+        namespaces::are_possible().then(|| Arc::new(Network::slow(6, NetworkFaults::LOCAL)))?;
     let mut cluster = start(&network);
     cluster.wait_ok();
     let began = Instant::now();

@@ -35,7 +35,7 @@ pub enum Ailment {
         open_for: IpAddr,
     },
     /// All that the machine sends and receives waits in one queue.
-    NarrowLink {
+    NarrowNetwork {
         mbit_per_s: u64,
     },
     /// The process has used up a tenth of a core. Its worker and its messages wait for the next
@@ -56,7 +56,7 @@ impl Ailment {
             1 => Self::Loss {
                 percent: 5 + rng.below(26),
             },
-            2 => Self::NarrowLink {
+            2 => Self::NarrowNetwork {
                 mbit_per_s: 1 + rng.below(10),
             },
             3 => Self::CpuQuota,
@@ -70,8 +70,8 @@ impl Ailment {
 #[derive(Default)]
 struct Machine {
     ailment: Option<Ailment>,
-    /// The virtual time at which the queue of a narrow link is empty.
-    link_idle_at: Duration,
+    /// The virtual time at which the queue of a narrow network is empty.
+    network_idle_at: Duration,
     disk_write_ms: Arc<AtomicU64>,
 }
 
@@ -151,10 +151,10 @@ impl Ailments {
                 Some(Ailment::Delay { round_trip_ms }) => {
                     delay_ms = u64::max(delay_ms, round_trip_ms / 2);
                 }
-                Some(Ailment::NarrowLink { mbit_per_s }) => {
+                Some(Ailment::NarrowNetwork { mbit_per_s }) => {
                     let sending = Duration::from_micros(8 * bytes as u64 / mbit_per_s);
-                    at = at.max(machine.link_idle_at) + sending;
-                    machine.link_idle_at = at;
+                    at = at.max(machine.network_idle_at) + sending;
+                    machine.network_idle_at = at;
                 }
                 _ => {}
             }

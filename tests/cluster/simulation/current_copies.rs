@@ -1,7 +1,7 @@
 //! The copies that are current, for S13. This account trusts the slot table when it adds a copy,
 //! but not when it removes one.
 //!
-//! A copy ends with a write that it misses, a failure of its node or its link, or a failover of its
+//! A copy ends with a write that it misses, a failure of its node or its path, or a failover of its
 //! slot. It is also surplus once the slot has all its replicas without it.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use crate::host::Host;
 pub struct CurrentCopies {
     /// For each node, the slots of which its memory or its snapshot has a current copy.
     slots: BTreeMap<NodeId, SlotSet>,
-    /// The ends of the link that is cut.
+    /// The ends of the path that is cut.
     pub cut: Option<[NodeId; 2]>,
 }
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use larder::base::limits::PEER_CONNECT;
 use larder::base::lock::Mutex;
-use larder::peer::transport::net::{BoxFuture, ByteStream, Net, PeerListener};
+use larder::peer::transport::net::{AsyncSocket, BoxFuture, Net, PeerListener};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{sleep, timeout};
 use turmoil::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -228,7 +228,7 @@ struct Accept {
 }
 
 impl SimNet {
-    fn wrap(&self, stream: TcpStream, peer: SocketAddr, connection: Route) -> Box<dyn ByteStream> {
+    fn wrap(&self, stream: TcpStream, peer: SocketAddr, connection: Route) -> Box<dyn AsyncSocket> {
         let (reader, socket) = stream.into_split();
         let sender = Arc::new(Sender {
             route: [self.ip, peer.ip()],
@@ -258,7 +258,7 @@ impl SimNet {
 }
 
 impl Net for SimNet {
-    fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn ByteStream>>> {
+    fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn AsyncSocket>>> {
         Box::pin(async move {
             let stream = timeout(PEER_CONNECT, self.shake_hands(to))
                 .await
@@ -282,7 +282,7 @@ impl Net for SimNet {
 }
 
 impl PeerListener for Accept {
-    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn ByteStream>, SocketAddr)>> {
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn AsyncSocket>, SocketAddr)>> {
         Box::pin(async move {
             let (stream, from) = self.listener.accept().await?;
             let connection = [from.ip(), self.net.ip];

@@ -1,5 +1,5 @@
 //! An operator takes random steps: stops and starts in any order and with any gap, replacements in
-//! a row, copied directories, and links that stay cut. The [current copies](crate::current_copies)
+//! a row, copied directories, and paths that stay cut. The [current copies](crate::current_copies)
 //! check S13 at each slot table.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use larder::cluster::id::NodeId;
 use crate::current_copies::CurrentCopies;
 use crate::faults::{heal, start_all};
 use crate::host::Host;
-use crate::links::{cut_any_link, wait_for_step_aside};
+use crate::paths::{cut_any_path, wait_for_step_aside};
 use crate::replacements::may_go_on;
 use crate::{FORM_MS, SETTLE_MS, World, case_of, clients};
 
@@ -267,10 +267,10 @@ impl Operator {
         self.world.hosts[copy].has_left = true;
     }
 
-    /// Cuts a link until a node has stepped aside, and restarts any node before the repair.
-    fn restart_with_a_cut_link(&mut self) {
+    /// Cuts a path until a node has stepped aside, and restarts any node before the repair.
+    fn restart_with_a_cut_path(&mut self) {
         self.complete();
-        let ends = cut_any_link(&mut self.world);
+        let ends = cut_any_path(&mut self.world);
         let ids = ends.map(|number| self.world.hosts[number].known_as.expect("a node"));
         self.note_cut(Some(ids));
         wait_for_step_aside(&mut self.world);
@@ -331,7 +331,7 @@ pub fn no_step_of_an_operator_costs_a_current_copy(seed: u64) {
             5..10 => operator.stop_after_a_return(),
             10..13 => operator.copy_a_directory(),
             13..15 => operator.replace_in_a_row(),
-            _ => operator.restart_with_a_cut_link(),
+            _ => operator.restart_with_a_cut_path(),
         }
     }
     operator.complete();

@@ -119,7 +119,7 @@ pub fn a_leader_that_cannot_send_is_replaced(seed: u64) {
 }
 
 /// The node renews its lease through another voter (R11). No slot changes its owner until one
-/// end of the link steps aside.
+/// end of the path steps aside.
 pub fn a_node_cut_off_only_from_the_leader_keeps_serving(seed: u64) {
     let (mut world, roles) = start(seed, 4);
     let node = roles.non_voters[0];

@@ -14,7 +14,7 @@ use larder::resp::args::OwnedArgs;
 use crate::checks::key_checksums;
 use crate::faults::{heal, start_all};
 use crate::host::Host;
-use crate::links::wait_for_step_aside;
+use crate::paths::wait_for_step_aside;
 use crate::{FORM_MS, SETTLE_MS, World, case_of};
 
 /// The keys share so few hash tags that a full copy of one slot shows in the counts.
@@ -43,10 +43,10 @@ const LONG_NAME_BYTES: usize = 1_000;
 enum Absence {
     Pause,
     Restart,
-    /// All links of the node are cut.
+    /// All paths of the node are cut.
     Isolation,
-    /// One link is cut, until one of its ends has stepped aside.
-    CutLink,
+    /// One path is cut, until one of its ends has stepped aside.
+    CutPath,
 }
 
 struct Scene {
@@ -91,12 +91,12 @@ fn entries(node: &Node, slot: Slot) -> BTreeMap<String, (u64, Option<u64>)> {
 impl Scene {
     /// Eight seeds in a row have each absence with each database.
     fn new(seed: u64, nodes: usize, replicas: u8) -> Self {
-        use Absence::{CutLink, Isolation, Pause, Restart};
+        use Absence::{CutPath, Isolation, Pause, Restart};
         let mut world = World::timed(seed, &vec![true; nodes], replicas);
         world.settle(FORM_MS);
         let mut scene = Self {
             world,
-            absence: case_of(seed, &[Pause, Restart, Isolation, CutLink]),
+            absence: case_of(seed, &[Pause, Restart, Isolation, CutPath]),
             database: case_of(seed / 4, &[0, 1]),
             absent: Vec::new(),
         };
@@ -207,7 +207,7 @@ impl Scene {
             Absence::Pause => world.freeze(victim, HOUR_MS),
             Absence::Restart => world.shut_down(&[victim]),
             Absence::Isolation => world.partition(&[victim], &others),
-            Absence::CutLink => {
+            Absence::CutPath => {
                 world.partition(&[victim], &[other]);
                 wait_for_step_aside(world);
                 world.settle(SETTLE_MS);

@@ -171,10 +171,10 @@ pub const SCRIPTS: &[Script] = &[
     script!(isolation::a_frozen_node_keeps_its_keys, 8),
     script!(isolation::old_keys_never_return_after_the_wait, 2),
     script!(join::a_new_node_has_one_slot_until_clients_can_know_it, 2),
-    script!(links::a_node_steps_aside_while_its_link_is_cut, 3),
-    script!(links::a_crash_is_no_broken_link, 2),
-    script!(links::all_nodes_know_of_a_distant_voter, 1),
-    script!(links::freezes_do_not_use_up_the_wait_for_a_node, 1),
+    script!(paths::a_node_steps_aside_while_its_path_is_cut, 3),
+    script!(paths::a_crash_is_no_broken_path, 2),
+    script!(paths::all_nodes_know_of_a_distant_voter, 1),
+    script!(paths::freezes_do_not_use_up_the_wait_for_a_node, 1),
     script!(migration::a_source_crashes_at_each_step_of_a_migration, 20),
     script!(migration::a_target_crashes_at_each_step_of_a_migration, 20),
     script!(
@@ -256,7 +256,7 @@ pub const SCRIPTS: &[Script] = &[
         8
     ),
     script!(
-        sick_machines::no_key_is_lost_with_a_sick_node_whose_link_is_full,
+        sick_machines::no_key_is_lost_with_a_sick_node_whose_network_is_full,
         4
     ),
     script!(
@@ -271,7 +271,7 @@ pub const SCRIPTS: &[Script] = &[
     ),
     script!(sick_machines::a_sick_node_stays_aside_until_it_is_well, 12),
     script!(
-        sick_machines::a_sick_node_steps_aside_when_its_link_is_full,
+        sick_machines::a_sick_node_steps_aside_when_its_network_is_full,
         2
     ),
     script!(

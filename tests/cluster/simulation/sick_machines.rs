@@ -161,8 +161,8 @@ impl Scenario {
     }
 
     fn sicken_victim(&mut self, ailment: Ailment) {
-        // A narrow link does no harm until it is full.
-        if matches!(ailment, Ailment::NarrowLink { .. }) {
+        // A narrow network does no harm until it is full.
+        if matches!(ailment, Ailment::NarrowNetwork { .. }) {
             self.value = "x".repeat(PAGE_BYTES);
         }
         self.world.sicken(&[self.victim], ailment);
@@ -252,8 +252,8 @@ pub fn no_key_is_lost_with_a_sick_node_that_loses_packets(seed: u64) {
     sicken_and_power_off(seed, Ailment::Loss { percent });
 }
 
-pub fn no_key_is_lost_with_a_sick_node_whose_link_is_full(seed: u64) {
-    sicken_and_power_off(seed, Ailment::NarrowLink { mbit_per_s: 10 });
+pub fn no_key_is_lost_with_a_sick_node_whose_network_is_full(seed: u64) {
+    sicken_and_power_off(seed, Ailment::NarrowNetwork { mbit_per_s: 10 });
 }
 
 /// The leader reaches all voters, but gets none of their lease requests. With lost packets, that
@@ -347,11 +347,11 @@ pub fn a_leader_without_a_quorum_prevents_no_election(seed: u64) {
     });
 }
 
-/// The link is no longer full once the node has stepped aside, so the node may return.
-pub fn a_sick_node_steps_aside_when_its_link_is_full(seed: u64) {
+/// The network is no longer full once the node has stepped aside, so the node may return.
+pub fn a_sick_node_steps_aside_when_its_network_is_full(seed: u64) {
     let mut scenario = Scenario::new(seed, 3);
     let kept = scenario.write_kept_keys();
-    scenario.expect_step_aside(Ailment::NarrowLink { mbit_per_s: 5 });
+    scenario.expect_step_aside(Ailment::NarrowNetwork { mbit_per_s: 5 });
     scenario.assert_kept(&kept);
 }
 

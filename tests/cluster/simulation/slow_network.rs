@@ -28,7 +28,7 @@ impl World {
         }
     }
 
-    /// Runs a step with a new delay on each link.
+    /// Runs a step with a new delay on each path.
     fn step_slowly(&mut self) {
         for (at, one) in self.hosts.iter().enumerate() {
             for other in &self.hosts[at + 1..] {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use support::client::{Client, encode};
 use support::cluster::{Cluster, ClusterClient, SECRET, SHORT_TIMEOUT};
 use support::documents::noise;
-use support::namespaces::{self, LinkFaults, Network};
+use support::namespaces::{self, Network, NetworkFaults};
 use support::{http, tool};
 use tempfile::TempDir;
 
@@ -527,7 +527,7 @@ fn the_alert_for_a_node_that_keeps_losing_its_lease_fires() {
 
 #[test]
 #[ignore = "nightly: slow; rules.rs tests each alert with promtool"]
-fn a_cut_link_gives_one_alert() {
+fn a_cut_path_gives_one_alert() {
     if !prometheus::is_installed() || !namespaces::are_possible() {
         return;
     }
@@ -554,16 +554,16 @@ fn a_slow_node_gives_an_alert() {
     if !prometheus::is_installed() || !namespaces::are_possible() {
         return;
     }
-    let network = Arc::new(Network::slow(3, LinkFaults::LOCAL));
+    let network = Arc::new(Network::slow(3, NetworkFaults::LOCAL));
     let flags = [&flags()[..], &["--protected-mode", "no"]].concat();
     let cluster = Cluster::start_on(&network, 0, 3, &flags);
     cluster.wait_ok();
 
-    let delay = LinkFaults {
+    let delay = NetworkFaults {
         delay_ms: 50.0,
-        ..LinkFaults::default()
+        ..NetworkFaults::default()
     };
-    network.spoil_link(0, delay);
+    network.spoil_network(0, delay);
     network.at(2, || {
         let prometheus = Prometheus::start(cluster.address(2).ip());
         prometheus.watch(&ips(&cluster));

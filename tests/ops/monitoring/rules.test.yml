@@ -227,7 +227,7 @@ tests:
         eval_time: 60m
         exp_samples:
           - {labels: '{alertname="LarderClusterSplit"}', value: 1}
-  - name: a link is cut for 20 minutes, which gives one alert with both names
+  - name: a path is cut for 20 minutes, which gives one alert with both names
     interval: 1m
     input_series:
       - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
@@ -262,7 +262,7 @@ tests:
               summary: A node cannot reach another one, although both run.
               description: >-
                 Open cluster-port between all nodes, in both directions, or repair the network. Until then, one node gives
-                its slots to the others, and a gateway that cannot serve all keys is not ready. Broken links:
+                its slots to the others, and a gateway that cannot serve all keys is not ready. Broken paths:
                 cache-a->cache-b cache-b->cache-a.
   - name: a node is slow for 20 minutes, which gives one alert with its name
     interval: 1m

@@ -146,8 +146,8 @@ impl InSyncSets {
                 replica.apply_to_all(streams, CopyEvent::Stop);
                 continue;
             }
-            let is_cut = self.table.is_link_broken(self.node.id(), process.id);
-            // A copy behind a broken link can never be compared, and would block each hand-over of
+            let is_cut = self.table.is_path_broken(self.node.id(), process.id);
+            // A copy behind a broken path can never be compared, and would block each hand-over of
             // its slots. A resumed slot that has left the stream was lost by the member, or its
             // changesets were dropped.
             let lost = if is_cut {

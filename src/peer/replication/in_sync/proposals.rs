@@ -18,7 +18,7 @@ use larder_cluster::slot_table::{Sickness, TableChange};
 /// second.
 const PERIOD_PER_MEMBER: Duration = Duration::from_millis(50);
 /// A stalled replica leaves after this many of the leader's observations, whatever that has found.
-/// It finds nobody well or sick if it has no link to compare with, as with two nodes.
+/// It finds nobody well or sick if it has no path to compare with, as with two nodes.
 const STALL_DEADLINE: u32 = 2;
 /// The same at a sick primary, which would be left with the only copy. It needs the time to hand
 /// its slots over.
@@ -139,9 +139,9 @@ impl InSyncSets {
         let node = &self.node;
         let limits = node.limits();
         let sickness = |id| self.table.member(id)?.sickness;
-        let is_cut = self.table.is_link_broken(node.id(), replica.id);
+        let is_cut = self.table.is_path_broken(node.id(), replica.id);
 
-        // No slot can be handed over across a broken link, so the longer wait would be in vain.
+        // No slot can be handed over across a broken path, so the longer wait would be in vain.
         let deadline = match sickness(node.id()) {
             Some(_) if !is_cut => SICK_STALL_DEADLINE,
             _ => STALL_DEADLINE,
@@ -151,7 +151,7 @@ impl InSyncSets {
         }
 
         let is_cleared = match sickness(node.id()) {
-            // A link that loses many packets may pass as broken for a moment, so a slow node waits.
+            // A path that loses many packets may pass as broken for a moment, so a slow node waits.
             Some(own) => is_cut && own == Sickness::CutOff,
             None => node.suspicions().well_since() >= Some(stalled_since - limits.stall),
         };

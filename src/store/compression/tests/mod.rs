@@ -12,7 +12,7 @@ use super::{Mode, State};
 use crate::db::ExpiryUpdate;
 use crate::db::PlainString;
 use crate::eviction::policy::Policy;
-use crate::keyspace::{BACKGROUND_LOCK_WAIT, Backlog, Keyspace};
+use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, PendingWork};
 use crate::transfer::tests::{START_MS, keyspace, set};
 use larder_base::rng::Rng;
 use larder_base::rules::definition::parse_lines;
@@ -85,7 +85,9 @@ fn is_compressed(keyspace: &Keyspace, name: &str) -> bool {
 
 fn maintain(keyspace: &Keyspace) {
     for shard in 0..keyspace.shards() {
-        assert!((0..100_000).any(|_| keyspace.maintain(shard, START_MS, true) == Backlog::None));
+        assert!(
+            (0..100_000).any(|_| keyspace.maintain(shard, START_MS, true) == PendingWork::None)
+        );
         keyspace.lock(shard).db(0).validate();
     }
 }

@@ -13,7 +13,7 @@ use crate::entry::INLINE_KEY_MAX;
 use crate::eviction::policy::Policy;
 use crate::eviction::tests::evict_one;
 use crate::expiry::active::ActiveExpiry;
-use crate::keyspace::{Backlog, Keyspace};
+use crate::keyspace::{Keyspace, PendingWork};
 use crate::local_slot::LocalSlot;
 use crate::memory::defrag::Defragmenter;
 use crate::shard_set::ShardSet;
@@ -756,7 +756,7 @@ fn the_writes_of_a_full_replica_do_not_pay_for_the_growth_of_its_copies() {
         "{} of {before} keys",
         own_keys(&replica)
     );
-    while replica.keyspace.maintain(0, START_MS + 10, true) != Backlog::None {}
+    while replica.keyspace.maintain(0, START_MS + 10, true) != PendingWork::None {}
     for number in 21_000..23_000 {
         write(&replica.keyspace, number);
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use larder::hub::Hub;
-use larder::net::transport::ByteStream;
+use larder::net::transport::AsyncSocket;
 use larder::server::simulated;
 use tokio::io::{AsyncReadExt, AsyncWrite, DuplexStream, duplex};
 use tokio::sync::{mpsc, watch};
@@ -16,7 +16,7 @@ use support::frame::Frame;
 
 /// The limits of the kernel: connections that wait to be accepted, and unread bytes in each
 /// direction.
-const BACKLOG: usize = 511;
+const ACCEPT_QUEUE_MAX: usize = 511;
 const SOCKET_BYTES: usize = 64 * 1024;
 
 /// A port for clients.
@@ -33,16 +33,16 @@ impl Port {
 
 /// The workers of a simulated process, with its ports.
 pub struct Server {
-    client_backlog: mpsc::Sender<Box<dyn ByteStream>>,
-    gateway_backlog: mpsc::Sender<Box<dyn ByteStream>>,
+    client_queue: mpsc::Sender<Box<dyn AsyncSocket>>,
+    gateway_queue: mpsc::Sender<Box<dyn AsyncSocket>>,
     is_suspended: watch::Sender<bool>,
 }
 
 impl Server {
     /// Starts the workers on the current machine.
     pub fn start(hub: &Arc<Hub>) -> Self {
-        let (client_backlog, client_port) = mpsc::channel(BACKLOG);
-        let (gateway_backlog, gateway_port) = mpsc::channel(BACKLOG);
+        let (client_queue, client_port) = mpsc::channel(ACCEPT_QUEUE_MAX);
+        let (gateway_queue, gateway_port) = mpsc::channel(ACCEPT_QUEUE_MAX);
         let (is_suspended, mut changes) = watch::channel(false);
         // The tasks of this set run only while it is polled.
         let tasks = LocalSet::new();
@@ -57,8 +57,8 @@ impl Server {
             }
         });
         Self {
-            client_backlog,
-            gateway_backlog,
+            client_queue,
+            gateway_queue,
             is_suspended,
         }
     }
@@ -68,14 +68,14 @@ impl Server {
         self.is_suspended.send_replace(is_suspended);
     }
 
-    /// Opens a connection; `None` if the backlog is full.
+    /// Opens a connection; `None` if the queue is full.
     pub fn connect(&self, port: Port) -> Option<Connection> {
-        let backlog = match port {
-            Port::Client => &self.client_backlog,
-            Port::Gateway => &self.gateway_backlog,
+        let queue = match port {
+            Port::Client => &self.client_queue,
+            Port::Gateway => &self.gateway_queue,
         };
         let (stream, accepted) = duplex(SOCKET_BYTES);
-        backlog.try_send(Box::new(accepted)).ok()?;
+        queue.try_send(Box::new(accepted)).ok()?;
         Some(Connection {
             stream,
             input: Vec::new(),

@@ -1,11 +1,11 @@
-//! The recent measurements of the links between members.
+//! The recent measurements of the paths between members.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::{Limits, Measurement};
 use crate::id::{NodeId, NodeProcess};
-use crate::slot_table::links::{BROKEN_LINKS_MAX, Link};
+use crate::slot_table::paths::{BROKEN_PATHS_MAX, NodePath};
 use crate::slot_table::{Member, SlotTable};
 use larder_base::clock::RunTime;
 use larder_base::sort::ColdSort;
@@ -13,11 +13,11 @@ use larder_base::sort::ColdSort;
 /// Time for which a measurement counts. It is shorter than the leader's observation, so that a
 /// single slow round makes nobody sick.
 const WINDOW: Duration = Duration::from_secs(3);
-/// Measurements that are kept of one link. Fewer arrive in that time.
+/// Measurements that are kept of one path. Fewer arrive in that time.
 const ROUNDS_MAX: usize = 16;
-/// A slow link takes more than this many times as long as the typical one.
+/// A slow path takes more than this many times as long as the typical one.
 const SLOW_FACTOR: u32 = 4;
-/// Answers in one round that show a link to be good. A lossy one may give fewer by luck.
+/// Answers in one round that show a path to be good. A lossy one may give fewer by luck.
 const GOOD_ANSWERS_MIN: u32 = 8;
 
 struct Round {
@@ -26,16 +26,16 @@ struct Round {
 }
 
 #[derive(Default)]
-struct MeasuredLink {
+struct MeasuredPath {
     /// Oldest first; never empty.
     rounds: VecDeque<Round>,
     /// Time of the first of the latest rounds that have had no answer.
     silent_since: Option<RunTime>,
 }
 
-/// The links that have been measured within the window.
+/// The paths that have been measured within the window.
 #[derive(Default)]
-pub(super) struct MeasuredLinks(BTreeMap<Link, MeasuredLink>);
+pub(super) struct MeasuredPaths(BTreeMap<NodePath, MeasuredPath>);
 
 /// The mean of the answered round trips; `None` without any.
 fn mean<'a>(rounds: impl IntoIterator<Item = &'a Round>) -> Option<Duration> {
@@ -48,7 +48,7 @@ fn mean<'a>(rounds: impl IntoIterator<Item = &'a Round>) -> Option<Duration> {
     total_ns.checked_div(answers).map(Duration::from_nanos)
 }
 
-impl MeasuredLinks {
+impl MeasuredPaths {
     /// Adds a measurement, if both of its ends are present members.
     pub(super) fn record(
         &mut self,
@@ -62,62 +62,65 @@ impl MeasuredLinks {
             return;
         }
 
-        let link = Link {
+        let path = NodePath {
             from: from.id,
             to: measurement.to.id,
         };
-        let link = self.0.entry(link).or_default();
-        link.silent_since = match measurement.answers {
-            0 => link.silent_since.or(Some(now)),
+        let path = self.0.entry(path).or_default();
+        path.silent_since = match measurement.answers {
+            0 => path.silent_since.or(Some(now)),
             _ => None,
         };
-        if link.rounds.len() == ROUNDS_MAX {
-            link.rounds.pop_front();
+        if path.rounds.len() == ROUNDS_MAX {
+            path.rounds.pop_front();
         }
-        link.rounds.push_back(Round {
+        path.rounds.push_back(Round {
             reported_at: now,
             measurement,
         });
     }
 
     pub(super) fn expire(&mut self, now: RunTime) {
-        self.0.retain(|_, link| {
-            link.rounds.retain(|round| now < round.reported_at + WINDOW);
-            !link.rounds.is_empty()
+        self.0.retain(|_, path| {
+            path.rounds.retain(|round| now < round.reported_at + WINDOW);
+            !path.rounds.is_empty()
         });
     }
 
     pub(super) fn has_measured(&self, id: NodeId) -> bool {
-        self.0.keys().any(|link| link.has_end(id))
+        self.0.keys().any(|path| path.has_end(id))
     }
 
-    fn between_present(&self, table: &SlotTable) -> impl Iterator<Item = (&Link, &MeasuredLink)> {
+    fn between_present(
+        &self,
+        table: &SlotTable,
+    ) -> impl Iterator<Item = (&NodePath, &MeasuredPath)> {
         let is_present = |id| table.member(id).is_some_and(Member::is_present);
         self.0
             .iter()
-            .filter(move |(link, _)| is_present(link.from) && is_present(link.to))
+            .filter(move |(path, _)| is_present(path.from) && is_present(path.to))
     }
 
-    /// The rounds of both ends of a link, because a round trip passes both directions.
-    fn rounds(&self, link: Link) -> impl Iterator<Item = &Round> {
-        [link, link.reversed()]
+    /// The rounds of both ends of a path, because a round trip passes both directions.
+    fn rounds(&self, path: NodePath) -> impl Iterator<Item = &Round> {
+        [path, path.reversed()]
             .into_iter()
-            .filter_map(|link| self.0.get(&link))
-            .flat_map(|link| &link.rounds)
+            .filter_map(|path| self.0.get(&path))
+            .flat_map(|path| &path.rounds)
     }
 
-    /// The links that are much slower than the typical one, in both directions. That is the median
-    /// of each member's fastest link, which a sick minority does not change.
-    pub(super) fn slow(&self, table: &SlotTable) -> BTreeSet<Link> {
+    /// The paths that are much slower than the typical one, in both directions. That is the median
+    /// of each member's fastest path, which a sick minority does not change.
+    pub(super) fn slow(&self, table: &SlotTable) -> BTreeSet<NodePath> {
         let mut times = BTreeMap::new();
         let mut fastest = BTreeMap::new();
-        for (&link, _) in self.between_present(table) {
-            let Some(time) = mean(self.rounds(link)) else {
+        for (&path, _) in self.between_present(table) {
+            let Some(time) = mean(self.rounds(path)) else {
                 continue;
             };
-            for link in [link, link.reversed()] {
-                times.insert(link, time);
-                let fastest = fastest.entry(link.from).or_insert(time);
+            for path in [path, path.reversed()] {
+                times.insert(path, time);
+                let fastest = fastest.entry(path.from).or_insert(time);
                 *fastest = time.min(*fastest);
             }
         }
@@ -132,44 +135,44 @@ impl MeasuredLinks {
         times.into_keys().collect()
     }
 
-    /// The links that are slow, or whose last round had no answer.
-    pub(super) fn bad(&self, table: &SlotTable) -> BTreeSet<Link> {
+    /// The paths that are slow, or whose last round had no answer.
+    pub(super) fn bad(&self, table: &SlotTable) -> BTreeSet<NodePath> {
         let mut bad = self.slow(table);
         bad.extend(self.broken(table, Duration::ZERO));
         bad
     }
 
-    /// The links that have had no answer for this long, or since the table has listed them.
-    pub(super) fn broken(&self, table: &SlotTable, observation: Duration) -> BTreeSet<Link> {
+    /// The paths that have had no answer for this long, or since the table has listed them.
+    pub(super) fn broken(&self, table: &SlotTable, observation: Duration) -> BTreeSet<NodePath> {
         let mut broken = table.diagnosis().broken;
-        for (link, measured) in self.between_present(table) {
+        for (path, measured) in self.between_present(table) {
             let Some(since) = measured.silent_since else {
-                broken.remove(link);
+                broken.remove(path);
                 continue;
             };
             let is_late = |round: &Round| round.reported_at >= since + observation;
-            if measured.rounds.back().is_some_and(is_late) && broken.len() < BROKEN_LINKS_MAX {
-                broken.insert(*link);
+            if measured.rounds.back().is_some_and(is_late) && broken.len() < BROKEN_PATHS_MAX {
+                broken.insert(*path);
             }
         }
         broken
     }
 
-    /// Whether a member has a link that is far from slow, or about as fast as the best one between
+    /// Whether a member has a path that is far from slow, or about as fast as the best one between
     /// the others. A mistake costs replicas, so the last round must agree with the whole window.
-    pub(super) fn has_good_link(&self, id: NodeId, slow: Duration) -> bool {
-        let others = self.0.keys().filter(|link| !link.has_end(id));
-        let others = others.filter_map(|link| mean(self.rounds(*link))).min();
+    pub(super) fn has_good_path(&self, id: NodeId, slow: Duration) -> bool {
+        let others = self.0.keys().filter(|path| !path.has_end(id));
+        let others = others.filter_map(|path| mean(self.rounds(*path))).min();
         let limit = (slow / SLOW_FACTOR).max(others.unwrap_or_default().saturating_mul(2));
 
-        let mut own = self.0.iter().filter(|(link, _)| link.from == id);
-        own.any(|(&link, measured)| {
+        let mut own = self.0.iter().filter(|(path, _)| path.from == id);
+        own.any(|(&path, measured)| {
             let last = measured.rounds.back();
             let last = last.filter(|last| last.measurement.answers >= GOOD_ANSWERS_MIN);
             let is_fast = |time: Duration| time <= limit;
             mean(last).is_some_and(is_fast)
-                && mean(self.rounds(link)).is_some_and(is_fast)
-                && !self.rounds(link).any(|round| round.measurement.has_failed)
+                && mean(self.rounds(path)).is_some_and(is_fast)
+                && !self.rounds(path).any(|round| round.measurement.has_failed)
         })
     }
 }

@@ -1,4 +1,4 @@
-//! The link between two nodes stays cut, in a cluster of three or four. Clients read and write at
+//! The path between two nodes stays cut, in a cluster of three or four. Clients read and write at
 //! every node.
 
 use larder::cluster::slot_table::Member;
@@ -27,8 +27,8 @@ fn without_slots(world: &World) -> Vec<usize> {
         .collect()
 }
 
-/// Cuts the link between two of the running machines, in one direction or both. Returns its ends.
-pub fn cut_any_link(world: &mut World) -> [usize; 2] {
+/// Cuts the path between two of the running machines, in one direction or both. Returns its ends.
+pub fn cut_any_path(world: &mut World) -> [usize; 2] {
     let running: Vec<usize> = world
         .all_except(&[])
         .into_iter()
@@ -44,7 +44,7 @@ pub fn cut_any_link(world: &mut World) -> [usize; 2] {
     [one, other]
 }
 
-/// Waits until one end of a cut link has no slots. Returns the virtual time this took, in ms.
+/// Waits until one end of a cut path has no slots. Returns the virtual time this took, in ms.
 #[track_caller]
 pub fn wait_for_step_aside(world: &mut World) -> u64 {
     world.wait(STEP_ASIDE_MS, "a node steps aside", |world| {
@@ -57,14 +57,14 @@ pub fn wait_for_step_aside(world: &mut World) -> u64 {
     })
 }
 
-/// One end of the link gives its slots away with their keys, and takes its share again after the
+/// One end of the path gives its slots away with their keys, and takes its share again after the
 /// repair.
-pub fn a_node_steps_aside_while_its_link_is_cut(seed: u64) {
+pub fn a_node_steps_aside_while_its_path_is_cut(seed: u64) {
     let nodes = case_of(seed, &[3, 4]);
     let mut world = World::before_fault(seed, nodes, case_of(seed, &[1, 0, 2]));
     world.is_quiet = false;
     world.pass(500);
-    let [one, other] = cut_any_link(&mut world);
+    let [one, other] = cut_any_path(&mut world);
     let aside_ms = wait_for_step_aside(&mut world);
     world.settle(SETTLE_MS);
     world.is_quiet = true;
@@ -83,20 +83,20 @@ pub fn a_node_steps_aside_while_its_link_is_cut(seed: u64) {
         without_slots(world).is_empty()
     });
     world.settle(SETTLE_MS);
-    assert!(world.seen.newest().broken_links().is_empty());
+    assert!(world.seen.newest().broken_paths().is_empty());
     world.clients.read_all(&world.hosts, &world.seen);
     assert_eq!(world.clients.lost, 0);
     println!("aside {aside_ms} ms after the cut, back {back_ms} ms after the repair");
 }
 
-/// A reported link would make the gateways of all other nodes unready.
-pub fn a_crash_is_no_broken_link(seed: u64) {
+/// A reported path would make the gateways of all other nodes unready.
+pub fn a_crash_is_no_broken_path(seed: u64) {
     let mut world = World::before_fault(seed, 3, 1);
     let roles = world.roles();
     let victim = case_of(seed, &[roles.leader, roles.followers[0]]);
     world.hosts[victim].crash(&mut world.sim);
-    world.watch(STEADY_MS, "no link is reported", |world| {
-        world.seen.newest().broken_links().is_empty()
+    world.watch(STEADY_MS, "no path is reported", |world| {
+        world.seen.newest().broken_paths().is_empty()
     });
 }
 

@@ -1,4 +1,4 @@
-//! Broken links between running nodes: a cut, and a closed `cluster-port`.
+//! Broken paths between running nodes: a cut, and a closed `cluster-port`.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -132,9 +132,9 @@ impl Nodes {
         reply
     }
 
-    /// Waits until one of the `suspects` has stepped aside, and all nodes name the link. Returns
+    /// Waits until one of the `suspects` has stepped aside, and all nodes name the path. Returns
     /// that node.
-    fn wait_until_healed(&self, suspects: &[usize], link: &str) -> usize {
+    fn wait_until_healed(&self, suspects: &[usize], path: &str) -> usize {
         let mut aside = 0;
         let took = self
             .cluster
@@ -152,10 +152,10 @@ impl Nodes {
                     serve_all(&self.cluster, &others)
                         && !lacks("cluster_slots_misplaced")
                         && !lacks("cluster_slots_under_replicated")
-                        && reasons.iter().all(|reason| reason.contains(link))
+                        && reasons.iter().all(|reason| reason.contains(path))
                 })
             });
-        say(&format!("{link}: healed after {took:?}"));
+        say(&format!("{path}: healed after {took:?}"));
         for node in ALL.into_iter().filter(|node| *node != aside) {
             self.cluster
                 .wait("the gateway is ready", || self.readiness(node) == [true; 2]);
@@ -163,7 +163,7 @@ impl Nodes {
                 self.all_keys_give(node, "GET {}", "kept")
             });
             self.cluster.wait(
-                "the health status has the advice, and an event and a metric name the link",
+                "the health status has the advice, and an event and a metric name the path",
                 || {
                     let seen = self.overview(node);
                     seen.health == HealthStatus::Degraded
@@ -172,7 +172,7 @@ impl Nodes {
                         && seen
                             .events
                             .iter()
-                            .any(|event| event.kind == EventKind::LinkBroken && event.is_warning)
+                            .any(|event| event.kind == EventKind::PathBroken && event.is_warning)
                         && self.cluster.metric(
                             node,
                             METRIC,
@@ -197,7 +197,7 @@ impl Nodes {
                     && seen
                         .events
                         .iter()
-                        .any(|event| event.kind == EventKind::LinkRestored)
+                        .any(|event| event.kind == EventKind::PathRestored)
                     && self.readiness(node) == [true; 2]
                     && self.cluster.metric(node, METRIC, "") == 0.0
             });
@@ -221,7 +221,7 @@ fn possible_counts(before: i64, reply: Option<Frame>) -> RangeInclusive<i64> {
     }
 }
 
-/// Cuts the link between the leader and another node, and sends a script and a purge into it.
+/// Cuts the path between the leader and another node, and sends a script and a purge into it.
 ///
 /// Either end may step aside. If it is not the node of the purge's gateway, the purge is repeated
 /// at the new owners, and succeeds unless its hold ends first.
@@ -252,12 +252,12 @@ fn one_end_of_a_cut_steps_aside_until_the_repair() {
     nodes.network.partition(&[one], &[other]);
     scripting.send(&script);
     purging.send_line("PURGE PREFIX old:");
-    let link = format!(
+    let path = format!(
         "{} and {} cannot reach each other",
         nodes.name(one),
         nodes.name(other)
     );
-    let aside = nodes.wait_until_healed(&ends, &link);
+    let aside = nodes.wait_until_healed(&ends, &path);
     let counts = possible_counts(count.integer(), scripting.reply_or_close());
     let purge = purging.receive();
     say(&format!(
@@ -299,7 +299,7 @@ fn one_end_of_a_cut_steps_aside_until_the_repair() {
     check_effects(aside);
 }
 
-/// After an ordinary close, the kernel would keep the write, and deliver it when the link is
+/// After an ordinary close, the kernel would keep the write, and deliver it when the path is
 /// repaired.
 #[test]
 #[ignore = "nightly"]
@@ -401,7 +401,7 @@ fn a_long_script_on_a_healthy_link_is_not_cut_off() {
     let mut client = nodes.gateway(0);
     client.send(&nodes.script_at(2, "while true do end"));
     nodes.network.partition(&[0], &[1]);
-    nodes.cluster.wait("both ends report the link", || {
+    nodes.cluster.wait("both ends report the path", || {
         nodes.cluster.metric(0, METRIC, "") == 2.0
     });
     nodes.cluster.connect(2).check("SCRIPT KILL", "OK");

@@ -1,38 +1,38 @@
-//! Links that break or work again, and nodes that step aside or return, from the difference between
+//! Paths that break or work again, and nodes that step aside or return, from the difference between
 //! two slot tables.
 
 use crate::events::event::{Event, EventKind};
 use larder_base::clock::UnixTime;
 use larder_cluster::health::sickness;
-use larder_cluster::slot_table::links::BrokenLink;
+use larder_cluster::slot_table::paths::BrokenPath;
 use larder_cluster::slot_table::{Member, SlotTable};
 
 /// The events between two tables.
 pub fn changes(before: &SlotTable, after: &SlotTable, now: UnixTime) -> Vec<Event> {
-    let event = |link: &BrokenLink<'_>, kind: EventKind, text: String| {
-        let is_warning = kind == EventKind::LinkBroken;
+    let event = |path: &BrokenPath<'_>, kind: EventKind, text: String| {
+        let is_warning = kind == EventKind::PathBroken;
         let id = format!(
             "{}-{}-{}-{}",
             if is_warning { "broken" } else { "restored" },
-            link.from.id.short(),
-            link.to.id.short(),
-            link.version
+            path.from.id.short(),
+            path.to.id.short(),
+            path.version
         );
         Event {
             is_warning,
-            node: link.from.name.clone(),
+            node: path.from.name.clone(),
             ..Event::new(id, now, kind, text)
         }
     };
     let mut events = Vec::new();
-    for link in after.broken_links() {
-        let BrokenLink { from, to, .. } = link;
-        if !before.is_link_broken(from.id, to.id) {
+    for path in after.broken_paths() {
+        let BrokenPath { from, to, .. } = path;
+        if !before.is_path_broken(from.id, to.id) {
             let text = format!(
                 "{} cannot reach the cluster-port of {} ({})",
                 from.name, to.name, to.peer_address
             );
-            events.push(event(&link, EventKind::LinkBroken, text));
+            events.push(event(&path, EventKind::PathBroken, text));
         }
     }
     // A report also ends when one of its members stops, which has an event of its own.
@@ -41,12 +41,12 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now: UnixTime) -> Vec<Even
             .present()
             .any(|new| new.id == old.id && new.joined_at == old.joined_at)
     };
-    for link in before.broken_links() {
-        let BrokenLink { from, to, .. } = link;
-        if !after.is_link_broken(from.id, to.id) && has_stayed(from) && has_stayed(to) {
+    for path in before.broken_paths() {
+        let BrokenPath { from, to, .. } = path;
+        if !after.is_path_broken(from.id, to.id) && has_stayed(from) && has_stayed(to) {
             events.push(event(
-                &link,
-                EventKind::LinkRestored,
+                &path,
+                EventKind::PathRestored,
                 format!("{} reaches {} again", from.name, to.name),
             ));
         }

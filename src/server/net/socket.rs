@@ -14,7 +14,7 @@ use tokio::net::{TcpStream, UnixStream};
 use crate::net::tls::{TlsSocket, tolerate_abrupt_end};
 use larder_base::limits::CLOSE_DISCARD_MAX;
 use larder_gateway::LinkSocket;
-use larder_net::transport::ByteStream;
+use larder_net::transport::AsyncSocket;
 
 /// Accepted socket on its way to a worker; non-blocking.
 pub enum AcceptedSocket {
@@ -22,19 +22,19 @@ pub enum AcceptedSocket {
     Unix(std::os::unix::net::UnixStream),
     Tls(TlsSocket),
     Link(Box<LinkSocket>),
-    Simulated(Box<dyn ByteStream>),
+    Simulated(Box<dyn AsyncSocket>),
 }
 
 /// Socket registered with a worker's reactor.
-pub(crate) enum ClientStream {
+pub(crate) enum ClientSocket {
     Tcp(TcpStream),
     Unix(UnixStream),
     Tls(TlsSocket),
     Link(Box<LinkSocket>),
-    Simulated(Box<dyn ByteStream>),
+    Simulated(Box<dyn AsyncSocket>),
 }
 
-impl ClientStream {
+impl ClientSocket {
     /// Registers a socket with the reactor of this thread's runtime.
     pub(crate) fn register(accepted: AcceptedSocket) -> io::Result<Self> {
         Ok(match accepted {
@@ -42,7 +42,7 @@ impl ClientStream {
             AcceptedSocket::Unix(socket) => Self::Unix(UnixStream::from_std(socket)?),
             AcceptedSocket::Tls(socket) => Self::Tls(socket.set_registered(true)?),
             AcceptedSocket::Link(socket) => Self::Link(socket.set_registered(true)?),
-            AcceptedSocket::Simulated(stream) => Self::Simulated(stream),
+            AcceptedSocket::Simulated(socket) => Self::Simulated(socket),
         })
     }
 
@@ -64,7 +64,7 @@ impl ClientStream {
             Self::Unix(socket) => AcceptedSocket::Unix(socket.into_std()?),
             Self::Tls(socket) => AcceptedSocket::Tls(socket.set_registered(false)?),
             Self::Link(socket) => AcceptedSocket::Link(socket.set_registered(false)?),
-            Self::Simulated(stream) => AcceptedSocket::Simulated(stream),
+            Self::Simulated(socket) => AcceptedSocket::Simulated(socket),
         })
     }
 
@@ -85,7 +85,7 @@ impl ClientStream {
                 .poll_read(cx, &mut buffer)
                 .map(tolerate_abrupt_end),
             Self::Link(socket) => Pin::new(socket).poll_read(cx, &mut buffer),
-            Self::Simulated(stream) => Pin::new(stream).poll_read(cx, &mut buffer),
+            Self::Simulated(socket) => Pin::new(socket).poll_read(cx, &mut buffer),
         })?;
         Poll::Ready(Ok(buffer.filled().len()))
     }
@@ -102,7 +102,7 @@ impl ClientStream {
             Self::Tcp(socket) => pin!(socket.read_buf(buffer)).poll(cx),
             Self::Unix(socket) => pin!(socket.read_buf(buffer)).poll(cx),
             Self::Link(socket) => pin!(socket.read_buf(buffer)).poll(cx),
-            Self::Simulated(stream) => pin!(stream.read_buf(buffer)).poll(cx),
+            Self::Simulated(socket) => pin!(socket.read_buf(buffer)).poll(cx),
             Self::Tls(socket) => {
                 let mut session = ready!(socket.poll_session(cx))?;
                 pin!(session.read_buf(buffer))
@@ -128,7 +128,7 @@ impl ClientStream {
                 ready!(socket.poll_session(cx))?.poll_write_vectored(cx, slices)
             }
             (Self::Link(socket), slices) => Pin::new(socket).poll_write_vectored(cx, slices),
-            (Self::Simulated(stream), slices) => Pin::new(stream).poll_write_vectored(cx, slices),
+            (Self::Simulated(socket), slices) => Pin::new(socket).poll_write_vectored(cx, slices),
         }
     }
 
