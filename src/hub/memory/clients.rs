@@ -131,7 +131,11 @@ impl Hub {
     pub fn reserve_for_client(&self, client: &Client, bytes: usize, config: &Config) -> bool {
         client.reserved_bytes.store(bytes, Relaxed);
         let own_bytes = self.clients.memory.count(client) as i64;
-        if own_bytes > self.make_room_for_clients(config) && !client.has(flag::LINK) {
+        let mut max_bytes = self.make_room_for_clients(config);
+        if client.has(flag::AWAITS_REMOVED) {
+            max_bytes += self.extra_for_removed(max_bytes, config);
+        }
+        if own_bytes > max_bytes && !client.has(flag::LINK) {
             client.reserved_bytes.store(0, Relaxed);
             self.count_client_memory(client, config);
             return false;
@@ -159,8 +163,14 @@ impl Hub {
         self.clients.memory.lent_values.find_orphans();
         let max_bytes = self.make_room_for_clients(config);
         if self.clients.memory.bytes().cast_signed() > max_bytes {
-            self.evict_largest(max_bytes);
+            self.evict_largest(max_bytes, config);
         }
+    }
+
+    /// The bytes beyond `max_bytes` that the replies of writes may take together. Such a reply may
+    /// be the only copy of its data, so one of the greatest length fits even if no key gives way.
+    fn extra_for_removed(&self, max_bytes: i64, config: &Config) -> i64 {
+        (self.client_bounds(config).request_max - max_bytes).max(0)
     }
 
     /// Writes the sum to the ledger.
@@ -215,7 +225,7 @@ impl Hub {
     }
 
     #[cold]
-    fn evict_largest(&self, max_bytes: i64) {
+    fn evict_largest(&self, max_bytes: i64, config: &Config) {
         let memory = &self.clients.memory;
         let Some(_alone) = memory.eviction.try_lock() else {
             return;
@@ -228,6 +238,11 @@ impl Hub {
             clients.retain(|client| !client.is_shared_link());
             excess_bytes -= link_bytes;
         }
+        let awaiting = clients
+            .iter()
+            .filter(|client| client.has(flag::AWAITS_REMOVED));
+        let removed_bytes = awaiting.map(|client| memory.freed_by(client)).sum::<i64>();
+        excess_bytes -= removed_bytes.min(self.extra_for_removed(max_bytes, config));
         // Earlier victims count until their buffers are freed, but need no successors.
         excess_bytes -= self
             .clients
