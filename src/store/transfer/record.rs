@@ -570,7 +570,7 @@ mod tests {
     }
 
     /// One record of each kind with the same contents.
-    fn all<'a>(meta: EntryMeta, slot: Slot, key: &'a [u8], value: &'a [u8]) -> [Record<'a>; 7] {
+    fn all<'a>(meta: EntryMeta, slot: Slot, key: &'a [u8], value: &'a [u8]) -> [Record<'a>; 8] {
         let value_bytes = value.len().max(PART_BYTES) * 3;
         let attributes = if meta.raw {
             Attributes::default()

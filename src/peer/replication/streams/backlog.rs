@@ -2,6 +2,7 @@
 //! have, and bounds the others.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::share::Share;
 use crate::task_yield::LOCK_WAIT;
@@ -11,7 +12,9 @@ use larder_store::transfer::log::SealCost;
 
 /// Replicas lag once the backlog exceeds its bound divided by this, because a bulk load can fill it
 /// within milliseconds.
-const LAGGING_BACKLOG_SHARE: usize = 4;
+const LAGGING_BACKLOG_DIVISOR: usize = 4;
+/// Wait for a shard that has been locked for long. Each retry keeps the worker for this time.
+const RETRY_WAIT: Duration = Duration::from_micros(20);
 
 /// The sealed changesets that the log of one shard keeps.
 #[derive(Clone, Copy, Default)]
@@ -39,7 +42,9 @@ impl Share {
         for shard in shards {
             // Waiting for one shard would delay all clients of this worker. In a reserved shard a
             // script is under way, and a changeset would end in the middle of its changes.
-            let guard = keyspace.try_lock_for(shard, LOCK_WAIT);
+            let is_retry = left.locked.contains(shard);
+            let wait = if is_retry { RETRY_WAIT } else { LOCK_WAIT };
+            let guard = keyspace.try_lock_for(shard, wait);
             let Some(mut guard) = guard.filter(|_| !keyspace.is_reserved(shard)) else {
                 left.locked.insert(shard);
                 continue;
@@ -141,7 +146,7 @@ impl Share {
         self.history.record(&self.sealed, now);
         let due = self.history.due_changesets(now);
         let is_backlog_long = self.totals.backlog_bytes.load(Ordering::Relaxed)
-            > self.hub.keyspace.backlog_bytes_max() / LAGGING_BACKLOG_SHARE;
+            > self.hub.keyspace.backlog_bytes_max() / LAGGING_BACKLOG_DIVISOR;
 
         // A replica that is still receiving its first copy does not count, and must not slow the
         // clients.
