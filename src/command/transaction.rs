@@ -403,7 +403,7 @@ fn for_each_read(
 
     for (command, args) in queue {
         let args = args.as_args();
-        if command.spec.name == "select" {
+        if command.spec.gateway == GatewayRule::Select {
             let _ = (command.handler)(cx, args);
             cx.data.db = cx.session.db;
         }

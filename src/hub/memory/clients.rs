@@ -253,12 +253,11 @@ impl Hub {
 
         clients.retain(|client| excess_bytes > 0 && memory.freed_by(client) > 0);
         clients.sort_by_cached_key(|client| {
+            let bytes = memory.freed_by(client);
+            // Otherwise one writer that reads no replies would cost all small clients first.
+            let is_large = bytes > READ_BYTES as i64;
             let can_repeat = !client.has(flag::AWAITS_REMOVED);
-            Reverse((
-                client.has(flag::STRANGER),
-                can_repeat,
-                memory.freed_by(client),
-            ))
+            Reverse((client.has(flag::STRANGER), is_large, can_repeat, bytes))
         });
         for (rank, client) in clients.iter().enumerate() {
             if excess_bytes <= 0 {

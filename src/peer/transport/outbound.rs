@@ -25,6 +25,7 @@ use crate::transport::peer_error::PeerError;
 use crate::transport::shared::{
     Identity, LinkError, Occupant, PoolState, QueuedMessage, ReplySender, next_tick,
 };
+use crate::transport::stream_link::StreamLink;
 use larder_base::clock::Clock;
 use larder_base::limits::{
     PEER_BACKOFF, PEER_CALLS_MAX, PEER_HANDSHAKE, PEER_IDLE, PEER_PROBE_AFTER, PEER_PROBE_TIMEOUT,
@@ -172,6 +173,40 @@ pub(crate) async fn dial(
     // succeeded.
     inner.failed_addresses.lock().insert(to);
     greet(inner, inner.net.connect(to).await?, to, class).await
+}
+
+/// Opens the link for the stream of one of this node's senders to a process.
+pub(super) async fn dial_stream(
+    inner: &Arc<PoolState>,
+    address: SocketAddr,
+    to: NodeProcess,
+    sender: u8,
+) -> Result<StreamLink, LinkError> {
+    let class = LinkClass::Replication(sender);
+    let dialed = timeout(PEER_HANDSHAKE, dial(inner, address, class)).await;
+    let connection = match dialed.unwrap_or(Err(PeerError::HandshakeTimeout.into())) {
+        Ok(connection) => connection,
+        Err(end) => {
+            if let DisconnectReason::PeerError(error) = end {
+                inner.peer_errors.record(error, address);
+            }
+            return Err(LinkError::Unreachable(end.to_string()));
+        }
+    };
+    if connection.peer.process() != to {
+        return Err(LinkError::WrongNode(connection.peer.node_id));
+    }
+
+    let registration = inner.connections.register(PeerConnection {
+        node: to.id,
+        class,
+        is_outgoing: true,
+        since: inner.clock.unix_time(),
+        unsent: connection.sender.unsent(),
+        byte_budget: None,
+    });
+    let halves = (connection.sender, connection.receiver);
+    Ok(StreamLink::new(halves, registration))
 }
 
 /// Finds out which process listens at an address, over a connection that ends after the hellos.

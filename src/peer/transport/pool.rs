@@ -28,7 +28,7 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use super::frame::{LinkClass, MessageKind};
 use super::net::{Net, PeerListener};
 use super::shared::{OutboundQueue, PoolState, QueuedMessage};
-use super::stream_link::{self, StreamLink};
+use super::stream_link::StreamLink;
 use super::threads::NodeThreads;
 use crate::transport::connections::PeerConnectionState;
 use crate::transport::noise::{self, ClusterSecret, Secrets, Traffic};
@@ -208,7 +208,7 @@ impl ConnectionPool {
         to: NodeProcess,
         sender: u8,
     ) -> Result<StreamLink, LinkError> {
-        stream_link::dial(&self.inner, address, to, sender).await
+        outbound::dial_stream(&self.inner, address, to, sender).await
     }
 
     /// Follows the changes of the secrets.

@@ -228,8 +228,8 @@ impl PoolState {
         DisconnectReason::SecretChanged
     }
 
-    /// Counters of the bytes on connections of `class`. The handshakes of gateways and streams count
-    /// as control traffic.
+    /// Counters of the bytes on connections of `class`. The handshakes of gateways and streams
+    /// count as control traffic.
     pub(crate) fn traffic(&self, class: LinkClass) -> &Arc<Traffic> {
         match class {
             LinkClass::Control | LinkClass::Gateway | LinkClass::Replication(_) => &self.control,

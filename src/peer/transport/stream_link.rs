@@ -5,61 +5,20 @@
 //! pings, because its stream has heartbeats.
 
 use std::io;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use tokio::time::timeout;
-
-use super::connections::{PeerConnection, PeerConnectionGuard};
-use super::frame::{LinkClass, MessageKind, WireMessage};
+use super::connections::PeerConnectionGuard;
+use super::frame::{MessageKind, WireMessage};
 use super::noise::{self, DisconnectReason, Halves};
-use super::outbound;
 use super::peer_error::PeerError;
-use super::shared::{LinkError, PoolState};
-use larder_base::limits::PEER_HANDSHAKE;
-use larder_cluster::id::NodeProcess;
 
-/// An established link of the class [`LinkClass::Replication`].
+/// An established link of the class [`Replication`](super::frame::LinkClass::Replication).
 pub struct StreamLink {
     halves: Halves,
     /// Lists the link in `CLUSTER LINKS`.
     _registration: PeerConnectionGuard,
-}
-
-/// Opens the link for the stream of one of this node's senders to a process.
-pub(super) async fn dial(
-    inner: &Arc<PoolState>,
-    address: SocketAddr,
-    to: NodeProcess,
-    sender: u8,
-) -> Result<StreamLink, LinkError> {
-    let class = LinkClass::Replication(sender);
-    let dialed = timeout(PEER_HANDSHAKE, outbound::dial(inner, address, class)).await;
-    let connection = match dialed.unwrap_or(Err(PeerError::HandshakeTimeout.into())) {
-        Ok(connection) => connection,
-        Err(end) => {
-            if let DisconnectReason::PeerError(error) = end {
-                inner.peer_errors.record(error, address);
-            }
-            return Err(LinkError::Unreachable(end.to_string()));
-        }
-    };
-    if connection.peer.process() != to {
-        return Err(LinkError::WrongNode(connection.peer.node_id));
-    }
-
-    let registration = inner.connections.register(PeerConnection {
-        node: to.id,
-        class,
-        is_outgoing: true,
-        since: inner.clock.unix_time(),
-        unsent: connection.sender.unsent(),
-        byte_budget: None,
-    });
-    let halves = (connection.sender, connection.receiver);
-    Ok(StreamLink::new(halves, registration))
 }
 
 impl StreamLink {

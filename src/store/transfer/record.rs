@@ -652,7 +652,7 @@ mod tests {
     fn overlong_and_unknown_records_are_rejected() {
         let refused = |bytes: &[u8]| Record::decode(bytes).expect_err("it is no record");
         assert_eq!(refused(&[0x31]), RecordError::UnsupportedVersion);
-        assert_eq!(refused(&[0x29]), RecordError::Unknown);
+        assert_eq!(refused(&[0x2A]), RecordError::Unknown);
         assert_eq!(
             refused(&[0x23, 0x00, 0x50]),
             RecordError::Unknown,

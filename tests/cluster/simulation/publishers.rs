@@ -62,7 +62,13 @@ impl Publishers {
     fn listen(&mut self, host: &Host) {
         let Some(node) = host.node() else { return };
         let listener = (host.name.clone(), node.incarnation());
-        while let Some((_, records)) = now(node.hub().pubsub.forward.next_incoming(0)) {
+        // The messages of a node wait for one of its workers.
+        let forward = &node.hub().pubsub.forward;
+        let workers = 0..node.hub().stats.workers.len();
+        while let Some((_, records)) = workers
+            .clone()
+            .find_map(|at| now(forward.next_incoming(at)))
+        {
             let mut read = Records::new(&records);
             for (channel, message) in &mut read {
                 assert_eq!(channel, b"channel");

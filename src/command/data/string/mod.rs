@@ -183,8 +183,9 @@ fn store(
 /// Whether the command stores the buffer of its request, so that it takes no further memory.
 pub(crate) fn keeps_input(worker: &WorkerState, command: &Command, args: Args<'_>) -> bool {
     let spec = command.spec;
+    // A command that may expand a string writes into the present one.
     spec.group == CommandGroup::String
-        && !matches!(spec.name, "append" | "setrange")
+        && spec.expansion.is_none()
         && args.iter().any(|value| input_of(worker, value).is_some())
 }
 

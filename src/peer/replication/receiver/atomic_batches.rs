@@ -1,7 +1,7 @@
 //! Applies the atomic batches of a message, in order.
 //!
-//! A short one takes one hold of a shard's lock. A long one takes several steps, and clients read no
-//! copies of its slots in that time.
+//! A short one takes one hold of a shard's lock. A long one takes several steps, and clients read
+//! no copies of its slots in that time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
