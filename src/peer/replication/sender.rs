@@ -7,7 +7,7 @@
 //! Changes for which no reply waits leave at most once in `GATHER`, and reads once a second.
 //!
 //! The task must never keep its worker. It waits for no socket, and for a lock only briefly. A turn
-//! sends one message to each replica, and another thread encodes large collections.
+//! sends a few messages to each replica, and another thread encodes large collections.
 
 use std::future::poll_fn;
 use std::mem::take;
@@ -34,6 +34,8 @@ const GATHER: Duration = Duration::from_millis(3);
 /// Time between two changesets with the reads, which replicas need for the order of eviction. It is
 /// shorter than [`RESTING_CHECK`], so that each check of a share at rest sends them.
 const READS_PERIOD: Duration = RESTING_CHECK.saturating_sub(Duration::from_millis(100));
+/// Full messages for each replica in one turn. They keep the worker for about a millisecond.
+const MESSAGES_PER_TURN: usize = 4;
 
 /// Replicates the share of a worker, if it has one.
 pub(crate) async fn send_changes(node: Arc<Node>, worker: usize) {
@@ -142,7 +144,8 @@ impl Sender<'_> {
         }
         self.seal(&mut share, shards, has_reads);
 
-        has_more |= share.send(cx, &mut self.payload, &mut self.left);
+        has_more |=
+            (0..MESSAGES_PER_TURN).all(|_| share.send(cx, &mut self.payload, &mut self.left));
         share.publish_progress();
         share.release(&mut self.left);
         has_more |= self.plan_check(&mut share, cx);

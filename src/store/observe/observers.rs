@@ -213,6 +213,8 @@ impl Observers {
         }
 
         if flags & HIDDEN != 0
+            // Most changes at a replica overwrite a key, and need not look its slot up.
+            && before != after
             && let Some(with_ttl) = self.hidden.get_mut(&slot)
         {
             self.hidden_entries += usize::from(after != KeyState::Absent);

@@ -84,6 +84,7 @@ impl Stream {
         // A replica that had everything has not stalled, however long ago its last response was.
         if std::mem::take(&mut self.is_caught_up) {
             self.progress_at = now;
+            self.behind_since = now;
         }
         self.sent_at = now;
         message.bytes = payload.len();

@@ -94,6 +94,8 @@ pub(crate) struct Stream {
     checkpoint: (Vec<u64>, RunTime),
     /// Whether the replica has acknowledged all that this node has been able to send.
     is_caught_up: bool,
+    /// Time of the first message since it last had.
+    behind_since: RunTime,
     /// Time of the last message.
     sent_at: RunTime,
     /// Time at which the replica last acknowledged a message.
@@ -145,6 +147,7 @@ impl Stream {
             progress_at: now,
             checkpoint: (Vec::new(), now),
             is_caught_up: true,
+            behind_since: now,
             sent_at: now,
             acknowledged_at: now,
             applied: Vec::new(),
@@ -269,6 +272,12 @@ impl Stream {
             );
         }
         now.since(self.checkpoint.1)
+    }
+
+    /// The part of [`Self::lag`] that is the replica's fault. It ends whenever the replica has all
+    /// that was sent, because the rest has then waited for a busy worker of this node.
+    pub(crate) fn lag_of_replica(&mut self, sealed: &[u64], now: RunTime) -> Duration {
+        self.lag(sealed, now).min(now.since(self.behind_since))
     }
 
     /// Whether changesets of a shard wait for a first copy.

@@ -243,6 +243,35 @@ fn long_changesets_are_split_and_wait_for_acknowledgements() {
 }
 
 #[test]
+fn a_replica_is_not_blamed_for_a_worker_that_sends_slowly() {
+    let mut scene = Scene::new();
+    scene.write("a", 16 * MESSAGE_BYTES);
+    let sealed = [scene.sealed()];
+    for seconds in 0..8 {
+        assert!(scene.send(false).is_some());
+        assert_eq!(scene.stream.lag(&sealed, scene.now), seconds * SECOND);
+        assert_eq!(
+            scene.stream.lag_of_replica(&sealed, scene.now),
+            Duration::ZERO
+        );
+        scene.acknowledge();
+        scene.now += SECOND;
+    }
+
+    // Now the replica is always one message behind.
+    assert!(scene.send(false).is_some());
+    for seconds in 1..4 {
+        scene.now += SECOND;
+        assert!(scene.send(false).is_some());
+        scene.stream.record_applied(scene.messages - 1, scene.now);
+        assert_eq!(
+            scene.stream.lag_of_replica(&sealed, scene.now),
+            seconds * SECOND
+        );
+    }
+}
+
+#[test]
 fn an_idle_stream_sends_signs_of_life() {
     let mut scene = Scene::new();
     assert_eq!(scene.send(false), None);

@@ -62,14 +62,17 @@ impl ReplicaStreams {
         self.set_logged(&mut state, logged);
     }
 
-    /// For each shard of these slots, the changeset that has all changes until now; 0 for other
-    /// shards.
+    /// For each shard of these slots, the changeset that has all changes and reads until now; 0
+    /// for other shards.
     pub(crate) fn log_positions(&self, slots: &SlotSet) -> Vec<u64> {
         let keyspace = &self.hub.keyspace;
         let shards = keyspace.shard_map().shards_of(slots.iter());
         let mut positions = vec![0; keyspace.shards()];
         for shard in shards {
-            positions[shard] = keyspace.lock(shard).log_position().unwrap_or(0);
+            let mut guard = keyspace.lock(shard);
+            // After a hand-over, the next owner needs them for the order of eviction.
+            guard.log_accesses();
+            positions[shard] = guard.log_position().unwrap_or(0);
         }
         positions
     }

@@ -82,7 +82,7 @@ struct ShareClock {
 pub(super) struct Delay {
     /// Time without progress.
     pub(super) silence: Duration,
-    /// See [`Stream::lag`].
+    /// See [`Stream::lag_of_replica`].
     pub(super) lag: Duration,
 }
 
@@ -189,7 +189,7 @@ impl Share {
         let now = self.now();
         let linked = self.streams.iter_mut().find(|linked| linked.to == to)?;
         let stream = &mut linked.stream;
-        let lag = stream.lag(&self.sealed, now);
+        let lag = stream.lag_of_replica(&self.sealed, now);
 
         // A replica that has everything cannot make progress, and must not count as stalled for
         // that.
