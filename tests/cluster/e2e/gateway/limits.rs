@@ -165,27 +165,28 @@ fn replies_that_together_exceed_the_limit_fail_alone() {
 }
 
 /// The owner has room for the reply, and cannot know that the gateway has none.
+/// The reply of 44 MB is between the margin of a node and its bound for one request.
 #[test]
 fn a_full_gateway_that_may_not_evict_delivers_what_a_pop_has_removed() {
     let flags =
-        "--maxmemory 64mb --maxmemory-policy noeviction --cluster-replicas 0 --compression no";
+        "--maxmemory 192mb --maxmemory-policy noeviction --cluster-replicas 0 --compression no";
     let cluster = start_measured(&Vec::from_iter(flags.split(' ')));
     let mut client = connect(&cluster, 0);
     let value = "v".repeat(100_000);
 
     let queue = key_of(&cluster, 1);
-    for length in 1..=120 {
+    for length in 1..=440 {
         assert_eq!(client.cmd(&["RPUSH", &queue, &value]).integer(), length);
     }
 
     let tag = key_of(&cluster, 0);
-    let mut replies = (0..1_000).map(|number| {
+    let mut replies = (0..3_000).map(|number| {
         let key = format!("{{{tag}}}:{number}");
         client.cmd(&["SET", &key, &value]).to_string()
     });
     assert!(replies.any(|reply| reply.starts_with("-OOM ")));
 
-    assert_eq!(client.cmd(&["LPOP", &queue, "120"]).items().len(), 120);
+    assert_eq!(client.cmd(&["LPOP", &queue, "440"]).items().len(), 440);
 }
 
 /// The eviction of the link would fail the requests of all other clients.
