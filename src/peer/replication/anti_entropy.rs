@@ -46,6 +46,9 @@ use larder_store::transfer::digest::SAMPLED_NAME_MAX;
 const PAUSE_PER_BYTE: Duration = Duration::from_nanos(8 * 400);
 /// Shortest pause. A round wakes the replicas, so a small cache does not use its whole budget.
 const PAUSE_MIN: Duration = Duration::from_secs(4);
+/// Cost in keys, about 1 MB, of the slots in a portion. Larger ones would keep the budget only
+/// over minutes, and delay the replicas' changes in between.
+const PORTION_KEYS: usize = 2_048;
 /// Cost of a portion beyond its checksums: the choice of the slots, the requests and the wake-ups.
 const PORTION_COST_BYTES: usize = 256 * 1024;
 /// A name of a sample is listed, sorted and sent twice. That costs this much, and this many times
@@ -134,7 +137,7 @@ impl<'a> Pass<'a> {
             self.left = replicated;
         }
 
-        let slots = next_slots(node.hub(), &self.left);
+        let slots = next_slots(node.hub(), &self.left, PORTION_KEYS);
         self.left = self.left.without(&slots);
         let sampled = sampled_slots(node.hub(), &slots);
         for slot in sampled.iter() {

@@ -18,9 +18,8 @@ use larder_store::value::digest::of_bytes;
 const KEYS_PER_STEP: usize = 16;
 /// Cost of a slot, in keys, beyond which it is compared in samples.
 const SMALL_SLOT_KEYS_MAX: usize = 8_192;
-/// Bounds of one comparison, which reads about 16 MB at most.
+/// Slots of one comparison.
 const SLOTS_MAX: usize = 512;
-const KEYS_MAX: usize = 32_768;
 
 /// The checksums of some slots or keys, in their order.
 #[derive(Debug, Default)]
@@ -90,14 +89,14 @@ pub(crate) fn sampled_slots(hub: &Hub, slots: &SlotSet) -> SlotSet {
         .collect()
 }
 
-/// The first slots of `left` that fit into one comparison.
-pub(crate) fn next_slots(hub: &Hub, left: &SlotSet) -> SlotSet {
+/// The first slots of `left` that fit into one comparison with a cost of about `keys_max`.
+pub(crate) fn next_slots(hub: &Hub, left: &SlotSet, keys_max: usize) -> SlotSet {
     let mut slots = SlotSet::default();
     let mut keys = 0;
     for slot in left.iter().take(SLOTS_MAX) {
         slots.insert(slot);
         keys += cost(hub, slot);
-        if keys >= KEYS_MAX {
+        if keys >= keys_max {
             break;
         }
     }

@@ -25,7 +25,9 @@ use larder_store::transfer::digest::{CopyRepair, Resent, SAMPLED_NAME_MAX};
 /// Cost in keys, about 1 MB, after which a repair waits for the replica. So it adds little to the
 /// backlog.
 const REPAIR_BATCH_KEYS: usize = 2_048;
-/// Time between two checks whether the replica has such a batch.
+/// Cost in keys, about 16 MB, of the slots that one request compares.
+const COMPARED_KEYS: usize = 32_768;
+/// Time between two checks whether the replica has a batch.
 const APPLIED_CHECK: Duration = Duration::from_millis(5);
 /// Longest wait of a repair for the replica.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
@@ -136,7 +138,7 @@ impl Repair {
         self.wait_for_replica().await?;
         let mut left = self.slots.clone();
         while !left.is_empty() {
-            let slots = next_slots(self.node.hub(), &left);
+            let slots = next_slots(self.node.hub(), &left, COMPARED_KEYS);
             for slot in self.differing_slots(&slots).await? {
                 self.compare_slot(slot).await?;
             }
