@@ -257,7 +257,8 @@ impl InboundConnection {
         if let LinkClass::Replication(sender) = class {
             let link = StreamLink::new((self.sender, self.receiver), registration);
             let serving = handler.serve_stream(self.peer.process(), sender, link);
-            // In a task of its own, a message does not poll all that may end the connection.
+            // The stream gets a task of its own. In this one, each message would also poll the idle
+            // timer and the signals that end the connection.
             return Err(run_on(&Handle::current(), serving).await);
         }
 

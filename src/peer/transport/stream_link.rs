@@ -32,7 +32,7 @@ impl StreamLink {
         }
     }
 
-    /// Makes the current thread wait for the socket.
+    /// Registers the socket with the event loop of the current thread.
     pub(crate) fn move_to_this_thread(self) -> io::Result<Self> {
         Ok(Self {
             halves: noise::move_to_this_thread(self.halves)?,

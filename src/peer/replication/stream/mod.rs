@@ -73,7 +73,7 @@ pub(crate) struct Stream {
     /// The longest wait for an acknowledgement since this was last reset.
     pub(crate) longest_wait: Duration,
     /// The log of this shard has dropped changesets that the replica needs. The stream is closed,
-    /// and the next attachment must do without its slots.
+    /// and its slots leave the stream before the replica is attached again.
     pub(crate) lost_shard: Option<usize>,
     slots: StreamSlots,
     shards: Vec<ShardPosition>,

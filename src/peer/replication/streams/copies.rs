@@ -89,7 +89,8 @@ impl ReplicaStreams {
                 return Err(TransferError::CopyLost);
             }
         }
-        // A replica only gains changesets, so this stays true while the other shares are checked.
+        // The shares are locked one after another. That is enough, because the changesets that a
+        // replica has applied never decrease.
         if !self.all_streams(replica, Stream::can_join) {
             return Ok(false);
         }

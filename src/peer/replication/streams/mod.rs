@@ -1,4 +1,4 @@
-//! The streams of changes from this node, as the control thread and the first copies see them.
+//! The streams of changes from this node to its replicas: their slots, and their progress.
 //!
 //! Each worker sends the changes of its *share* of the shards, so a replica has one stream from
 //! each share. A request *attaches* the replica: it names the slots, and opens all these streams.
@@ -208,7 +208,8 @@ impl ReplicaStreams {
         self.state.lock().copy_work = work;
     }
 
-    /// Follows whether the streams are active; false while all shares [rest](share).
+    /// Watches whether any worker has had changes to replicate lately, or has a stream that is
+    /// closed or lacks slots. [`share`] has the details.
     pub fn subscribe_to_activity(&self) -> watch::Receiver<bool> {
         self.totals.is_active.subscribe()
     }
