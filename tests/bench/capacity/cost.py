@@ -6,12 +6,14 @@ import itertools
 import random
 import time
 
-from filling import Cache, Filling, Hashes, Strings
+from filling import MARK_BYTES, Cache, Filling, Hashes, Strings
 from harness import REDIS_OOM, encode
 
 ROUNDS, ROUND_REQUESTS = 10, 4_000
-# The reads go to this share of the held keys, the newest ones.
+# The reads go to about this share of the held keys, which are written just before.
 READ_SHARE = 0.2
+# The most times that these keys are written. Redis's LRU counts in seconds, so it also evicts new keys.
+WRITE_ATTEMPTS = 50
 # The number of active sessions, and of their requests for each new session.
 ACTIVE_SESSIONS, REQUESTS_PER_ARRIVAL = 1_000, 20
 # The field that Spring Session writes at each request. It is a serialized Long, which ends with its eight bytes.
@@ -34,20 +36,49 @@ class Cost:
         return f"{self.cpu_seconds / self.requests * 1e6:.1f}; {median:,.0f} and {tail:,.0f}"
 
 
+def held_keys(cache, mark, batch):
+    written = batch.keys(mark)
+    cache.client.socket.sendall(b"".join(encode("EXISTS", key) for key in written))
+    return [key for key in written if cache.client.read() == b":1"]
+
+
 def newest_keys(cache, filling, count):
     """The last keys of the filling that the server still holds, in a random order."""
     keys = []
     for mark, batch in reversed(filling.written):
-        written = batch.keys(mark)
-        cache.client.socket.sendall(b"".join(encode("EXISTS", key) for key in written))
-        keys += [key for key in written if cache.client.read() == b":1"]
+        keys += held_keys(cache, mark, batch)
         if len(keys) >= count:
             break
     return random.Random(1).sample(keys, min(count, len(keys)))
 
 
+def write_all(cache, marked_batches):
+    """Returns when the server holds all of these batches at once."""
+    for _ in range(WRITE_ATTEMPTS):
+        missing = [(mark, batch) for mark, batch in marked_batches if len(held_keys(cache, mark, batch)) < len(batch.pairs)]
+        if not missing:
+            return
+
+        for mark, batch in missing:
+            cache.send_writes([b"".join(encode("DEL", key) for key in batch.keys(mark))], b":1\r\n" * len(batch.pairs))
+            cache.send_writes([mark.join(batch.write_parts)], batch.write_replies)
+    raise SystemExit(f"{cache.process.args[0]} does not keep the keys that are to be read.")
+
+
 def reads(cache, filling, command="GET"):
-    return itertools.cycle([encode(command, key) for key in newest_keys(cache, filling, int(cache.count_keys() * READ_SHARE))])
+    """All servers read the same values, because a few long ones decide the mean. A server with more keys has each value more often."""
+    most_bytes, totals = READ_SHARE * cache.number("maxmemory"), itertools.accumulate(batch.value_bytes for batch in filling.batches)
+    sample = [batch for batch, total in zip(filling.batches, totals) if total <= most_bytes]
+    copies = max(1, round(READ_SHARE * cache.count_keys() / sum(len(batch.pairs) for batch in sample)))
+
+    # The filling never reaches the highest marks.
+    marks = [(256**MARK_BYTES - 1 - copy).to_bytes(MARK_BYTES, "big") for copy in range(copies)]
+    marked_batches = list(itertools.product(marks, sample))
+    write_all(cache, marked_batches)
+
+    requests = [encode(command, key) for mark, batch in marked_batches for key in batch.keys(mark)]
+    random.Random(1).shuffle(requests)
+    return itertools.cycle(requests)
 
 
 def writes(_cache, filling):

@@ -6,6 +6,7 @@ keys are new and keep their length. A batch is encoded once, as the parts betwee
 import itertools
 import pickle
 import random
+import statistics
 
 import real_values
 from harness import MB, REDIS_OOM, Server, encode
@@ -48,6 +49,7 @@ class Batch:
 
     def __init__(self, pairs):
         self.pairs = pairs
+        self.value_bytes = sum(self.size(value) for _, value in pairs)
         self.write_parts = split_at_marks(self.write_pieces())
 
     def keys(self, mark):
@@ -177,6 +179,7 @@ class Filling:
     """The writes of one corpus to one server."""
 
     def __init__(self, batches, is_repeated=True):
+        self.batches = batches
         passes = range(256**MARK_BYTES if is_repeated else 1)
         # Pairs of a pass's mark and a batch.
         self.unwritten = ((number.to_bytes(MARK_BYTES, "big"), batch) for number in passes for batch in batches)
@@ -201,6 +204,17 @@ class Filling:
             if missing <= 0:
                 return
             self.write(cache, missing // 2)
+
+    def mean_keys(self, cache):
+        """The mean number of keys during one more pass over the corpus, or until its end. Each written key has the same weight."""
+        counts, weights = [cache.count_keys()], [1]
+        for _ in range(len(self.batches) // STEP_BATCHES):
+            if not (written := self.step(cache)):
+                break
+            counts.append(cache.count_keys())
+            weights.append(written)
+
+        return statistics.fmean(counts, weights)
 
     def until_full(self, cache):
         """Writes until the number of keys stops growing, with no training or sweep that could make more room."""
