@@ -1,9 +1,11 @@
 """Server processes and a minimal client, for the benchmarks in Python."""
 import contextlib
 import ctypes
+import os
 import pathlib
 import socket
 import subprocess
+import sys
 import time
 
 MB = 1 << 20
@@ -106,6 +108,24 @@ class Server:
         if error := ctypes.CDLL(None).clock_getcpuclockid(self.process.pid, ctypes.byref(clock)):
             raise OSError(error, "cannot read the server's CPU time")
         return time.clock_gettime(clock.value)
+
+
+@contextlib.contextmanager
+def recording(servers, path, has_new_servers=False):
+    """Runs perf on the servers, unless `path` is None. To reach servers that start meanwhile, it must record this process, too."""
+    if not path:
+        yield
+        return
+
+    path.parent.mkdir(parents=True, exist_ok=True)
+    pids = [server.process.pid for server in servers if server.process.poll() is None] + [os.getpid()] * has_new_servers
+    # perf starts the shell when it is ready, and ends with it. The shell ends when its input is closed.
+    command = ["perf", "record", "--quiet", "--no-buildid-cache", "-g", "-o", path, "-p", ",".join(map(str, pids)), "--", "sh", "-c", "echo; exec cat"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as perf:
+        if not perf.stdout.readline():
+            sys.exit("perf has ended at its start.")
+        yield
+    print(f"Read the profile with: perf report --no-children -g none -i {path}", file=sys.stderr)
 
 
 @contextlib.contextmanager
