@@ -2,7 +2,6 @@
 import json
 import pathlib
 import subprocess
-import time
 import types
 
 import real_values
@@ -10,7 +9,6 @@ import real_values
 SLOTS = 16384
 # A step of the fill has about 2 % of the keys that three nodes hold.
 STEP_KEYS_PER_MB = 250
-BASELINE_SECONDS = 3
 
 
 def build(options):
@@ -22,7 +20,7 @@ def build(options):
 def slot_owners(node):
     """The address of each slot's primary."""
     ranges = node.connect().call("CLUSTER", "SLOTS")
-    return [(host + port).decode() for first, last, (host, port, *_) in ranges for _ in range(int(first[1:]), int(last[1:]) + 1)]
+    return [(host + port).decode() for first, last, (host, port, *_), *_ in ranges for _ in range(int(first[1:]), int(last[1:]) + 1)]
 
 
 def count_keys(servers):
@@ -69,11 +67,6 @@ class Load(subprocess.Popen):
     def report(self):
         """The errors and waits since the last report."""
         return self.order("report")
-
-    def usual_p99_ms(self):
-        self.report()
-        time.sleep(BASELINE_SECONDS)
-        return self.report().p99_ms
 
     def compare(self, addresses, step):
         return self.order("compare", Addresses=addresses, To=self.filled_keys, Step=step)

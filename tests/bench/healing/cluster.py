@@ -6,7 +6,7 @@ import subprocess
 import time
 
 from harness import MB, encode, reserve_port
-from measurement import ABSENCE_SECONDS, LoggedServer, Result, cpu_seconds, fields, ticks
+from measurement import ABSENCE_SECONDS, LoggedServer, Result, cpu_seconds, fields, measure_usual, ticks
 from traffic import SLOTS, Load, slot_owners
 
 NODES = 3
@@ -76,7 +76,7 @@ class Cluster(contextlib.ExitStack):
                 self.keep(kept)
 
         self.route_around(self.follower())
-        self.usual_p99_ms = self.load.usual_p99_ms()
+        self.usual = measure_usual(self.load, lambda: cpu_seconds(self.nodes), self.sample)
 
     def add_node(self):
         node = self.push(Node(self.options, len(self.nodes), self.cluster_ports))
@@ -251,7 +251,7 @@ class Cluster(contextlib.ExitStack):
 
     def measure(self, action):
         self.key_counts = [self.count_keys()]
-        result = self.result = Result(self.key_counts[0], self.usual_p99_ms, self.key_counts)
+        result = self.result = Result(self.key_counts[0], self.usual, self.key_counts)
         counters = ["cluster_migrated_keys", "evicted_keys", "cluster_diverged_slots"]
         before = {counter: self.total(counter) for counter in counters}
         self.began, cpu_before = time.monotonic(), cpu_seconds(self.nodes)

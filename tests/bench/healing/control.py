@@ -3,10 +3,13 @@ import contextlib
 import signal
 import time
 
-from measurement import ABSENCE_SECONDS, LoggedServer, Result, cpu_seconds, fields, ticks
+from deployments import wait_until
+from measurement import ABSENCE_SECONDS, LoggedServer, Result, cpu_seconds, fields, measure_usual, ticks
 from traffic import SLOTS, Load
 
-FLAGS = ["--bind", "127.0.0.1", "--maxmemory-policy", "allkeys-lru", "--repl-diskless-sync-delay", 0]
+# The copy begins at once, is not compressed for loopback, and is loaded while it arrives. None of that is Redis's default.
+FASTEST_COPY = ["--repl-diskless-sync-delay", 0, "--rdbcompression", "no", "--repl-diskless-load", "on-empty-db"]
+FLAGS = ["--bind", "127.0.0.1", "--maxmemory-policy", "allkeys-lru", *FASTEST_COPY]
 
 
 def info(server):
@@ -17,10 +20,11 @@ class Redis(contextlib.ExitStack):
     def start(self, options):
         self.options = options
         self.primary, self.replica = (self.enter_context(LoggedServer(options, name, "redis-server", *FLAGS)) for name in ["primary", "replica"])
+        self.nodes = [self.primary, self.replica]
         self.load = self.enter_context(Load(options))
         self.load.fill([self.primary.address()] * SLOTS, lambda: info(self.primary)["keys"])
         self.load.route([self.primary.address()])
-        self.usual_p99_ms = self.load.usual_p99_ms()
+        self.usual = measure_usual(self.load, self.cpu_seconds, lambda: list(map(info, self.nodes)))
 
     def join(self):
         self.replica.connect().call("REPLICAOF", "127.0.0.1", self.primary.port)
@@ -35,11 +39,11 @@ class Redis(contextlib.ExitStack):
     def cpu_seconds(self):
         """Includes the fork that writes the snapshot."""
         own = info(self.primary)
-        return cpu_seconds([self.primary, self.replica]) + float(own["used_cpu_user_children"]) + float(own["used_cpu_sys_children"])
+        return cpu_seconds(self.nodes) + float(own["used_cpu_user_children"]) + float(own["used_cpu_sys_children"])
 
     def measure(self, action):
         before = info(self.primary)
-        result = Result(before["keys"], self.usual_p99_ms, [before["keys"]])
+        result = Result(before["keys"], self.usual, [before["keys"]])
         began, cpu_before = time.monotonic(), self.cpu_seconds()
         self.load.report()
 
@@ -56,6 +60,9 @@ class Redis(contextlib.ExitStack):
 
         result.replica_seconds, result.total_seconds = time.monotonic() - returned, time.monotonic() - began
         result.copy_seconds = result.replica_seconds
+
+        # Redis learns the CPU time of its fork only when it has noticed that fork's end.
+        wait_until("the fork has ended", lambda: result.unfinished or not info(self.primary)["rdb_bgsave_in_progress"])
         result.cpu_seconds, result.clients = self.cpu_seconds() - cpu_before, self.load.report()
         result.sent_keys = replica["keys"] * (primary["sync_full"] - before["sync_full"])
         result.evicted_keys = primary["evicted_keys"] - before["evicted_keys"]

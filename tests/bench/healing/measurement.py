@@ -1,4 +1,5 @@
 """What is measured in an event, for Larder and Redis alike."""
+import contextlib
 import dataclasses
 import os
 import re
@@ -9,6 +10,7 @@ from harness import Server
 SAMPLE_SECONDS = 0.1
 # Well above the time after which a node is declared dead.
 ABSENCE_SECONDS = 4
+BASELINE_SECONDS = 3
 
 
 class LoggedServer(Server):
@@ -41,9 +43,29 @@ def ticks(limit_seconds):
 
 
 @dataclasses.dataclass
+class Usual:
+    """The traffic without an event."""
+
+    p99_ms: float
+    cpu_seconds_per_request: float
+
+
+def measure_usual(load, read_cpu_seconds, sample):
+    """The servers are sampled as they are in an event, because that costs them time, too."""
+    load.report()
+    before = read_cpu_seconds()
+    with contextlib.suppress(TimeoutError):
+        for _ in ticks(BASELINE_SECONDS):
+            sample()
+
+    seconds, clients = read_cpu_seconds() - before, load.report()
+    return Usual(clients.p99_ms, seconds / clients.requests)
+
+
+@dataclasses.dataclass
 class Result:
     keys_before: int
-    usual_p99_ms: float
+    usual: Usual
     # The keys of the cluster in the course of the event.
     key_counts: list
     # From the start of the event, with stops and loads.
@@ -67,5 +89,9 @@ class Result:
     def lowest_share(self):
         return min(self.key_counts) / self.keys_before
 
-    def microseconds_per_key(self):
+    def wall_microseconds_per_key(self):
         return 1e6 * self.copy_seconds / self.sent_keys
+
+    def cpu_microseconds_per_key(self):
+        """Of all servers, without the time that the event's requests would have taken anyway."""
+        return 1e6 * (self.cpu_seconds - self.clients.requests * self.usual.cpu_seconds_per_request) / self.sent_keys
