@@ -32,7 +32,7 @@ impl ShardGuard<'_> {
         self.unpublished_usage = MemoryUsage::default() - published;
         self.exact = true;
         for db in damaged {
-            self.keyspace.drop_db(db);
+            self.keyspace.dropper.drop_db(db);
         }
         tracing::error!(
             shard = self.number(),

@@ -110,7 +110,7 @@ fn change_keys(keyspace: &Keyspace, seed: u64, operations: usize) {
                 {
                     shard.swap_dbs(0, 1, 0);
                     if let Some(taken) = shard.take_db(2) {
-                        keyspace.drop_db(taken);
+                        keyspace.dropper.drop_db(taken);
                     }
                 }
             }

@@ -165,7 +165,7 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>, lazil
         drop(detached);
     } else {
         for db in detached {
-            cx.hub.keyspace.drop_db(db);
+            cx.hub.keyspace.dropper.drop_db(db);
         }
     }
     if covered.is_some() {

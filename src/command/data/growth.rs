@@ -71,6 +71,8 @@ pub(crate) fn claim(
         && let Some(reclaimer) = reclaimer
     {
         reclaimer.after_write(bytes);
+        // The pages of the keys must return to the system before the request takes new ones.
+        hub.process.resident.count_incoming(&hub.keyspace, bytes);
     }
 
     check_claim(ledger.budget(), bytes)

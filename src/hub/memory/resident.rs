@@ -127,7 +127,15 @@ impl ResidentMemory {
         }
         self.choose_release(keyspace);
         let target_bytes = target_bytes(limit_bytes);
-        let anonymous_bytes = purge_above(target_bytes.saturating_sub(bytes as u64));
+        let goal_bytes = target_bytes.saturating_sub(bytes as u64);
+        let work_bytes = bytes.saturating_mul(WASTE_SHARE as usize);
+
+        // The write may count on the room of a large value that is evicted, but not freed yet.
+        if keyspace.dropper.pending() > 0 && OS.anonymous_bytes() > goal_bytes {
+            keyspace.dropper.wait(work_bytes);
+        }
+
+        let anonymous_bytes = purge_above(goal_bytes);
         if anonymous_bytes <= target_bytes {
             // Other threads write, too, a value may take far more memory than its request, and the
             // limit may be lowered.
@@ -140,7 +148,7 @@ impl ResidentMemory {
             return STEP_BYTES;
         }
         let _uncached = UncachedThread::begin();
-        for _ in 0..=bytes.saturating_mul(WASTE_SHARE as usize) / STEP_BYTES {
+        for _ in 0..=work_bytes / STEP_BYTES {
             if !defrag.step(keyspace, Duration::ZERO)
                 || !defrag.is_behind(anonymous_bytes, target_bytes)
             {
@@ -208,7 +216,7 @@ impl Defragmentation {
             return;
         }
         // A background drop frees cells without a change of either number.
-        if keyspace.drops_pending() == 0 {
+        if keyspace.dropper.pending() == 0 {
             self.examined = Usage {
                 anonymous_bytes,
                 used_bytes,

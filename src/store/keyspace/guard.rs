@@ -134,7 +134,7 @@ impl ShardGuard<'_> {
         self.touched_dbs = 0;
         self.shard = None;
         for object in garbage {
-            self.keyspace.drop_object(object);
+            self.keyspace.dropper.drop_object(object);
         }
     }
 }

@@ -10,19 +10,21 @@
 //! and an emptied database keeps them. A limit set relative to an empty keyspace is therefore
 //! entirely available to entries.
 //!
+//! - [`dropper`]: frees large values and flushed databases in the background
 //! - [`guard`]: the exclusive and the shared lock of a shard
 //! - [`log_signals`]: tells the readers of the replication logs which shards have changes
 
+pub mod dropper;
 pub mod guard;
 pub mod log_signals;
 
 use std::sync::atomic::{
     AtomicBool, AtomicI64, AtomicU16, AtomicU32, AtomicU64, AtomicUsize, Ordering,
 };
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use self::dropper::Dropper;
 use self::guard::{ShardGuard, SharedGuard};
 use self::log_signals::LogSignals;
 use super::db::Db;
@@ -39,10 +41,8 @@ use crate::eviction::state::PinnedTotal;
 use crate::eviction::victims::{EvictionSlice, Evictor};
 use crate::expiry::active::{ActiveExpiry, EXPIRED_PER_SLICE};
 use crate::memory::ledger::Ledger;
-use crate::memory::object::{BACKGROUND_DROP_BYTES, Object};
 use crate::memory::stats::{MemoryUsage, RemovalStats};
 use crate::observe::invalidation::PendingModifiedKeys;
-use crate::value::Value;
 use larder_base::budget::Budget;
 use larder_base::limits::{DATABASES_MAX, SHARDS_MAX};
 use larder_base::lock::{Mutex, RwLock, debug_assert_may_wait_for_shards};
@@ -52,8 +52,6 @@ use larder_base::slot::Slot;
 pub const BACKGROUND_LOCK_WAIT: Duration = Duration::from_millis(2);
 /// Expired hash fields that one slice removes.
 const FIELDS_PER_SLICE: usize = 128;
-/// Queued databases and objects that await their background drop.
-const DROP_QUEUE_MAX: usize = 1024;
 /// Largest difference between a shard's usage and its share of the totals.
 pub(crate) const UNPUBLISHED_BYTES_MAX: i64 = 1024;
 
@@ -68,13 +66,6 @@ pub(super) struct SharedShard {
     used_unpublished: AtomicI64,
     reusable_unpublished: AtomicI64,
     pub(super) shard: RwLock<Shard>,
-}
-
-/// A value for the background thread to drop.
-#[derive(Debug)]
-enum DeferredDrop {
-    Db(Box<Db>),
-    Object(Object),
 }
 
 /// The background work that a shard still has.
@@ -115,9 +106,7 @@ pub struct Keyspace {
     active_expire: AtomicBool,
     /// Set during an import, whose source removes the expired keys.
     keeps_expired: AtomicBool,
-    dropper: SyncSender<DeferredDrop>,
-    /// Databases and objects that the background thread has not dropped yet.
-    drops_pending: Arc<AtomicUsize>,
+    pub dropper: Dropper,
     /// Shards reserved by long scripts ([`Keyspace::reserve_shards`]), and their number.
     reserved_shards: AtomicShardSet,
     reserved_count: AtomicUsize,
@@ -166,7 +155,6 @@ impl Keyspace {
                 reusable_unpublished: AtomicI64::new(0),
             })
             .collect();
-        let drops_pending = Arc::new(AtomicUsize::new(0));
         let keyspace = Self {
             reports: Reports::new(shard_map.shards(), policy),
             shard_maps: std::array::from_fn(|db| shard_map.of_database(db)),
@@ -183,8 +171,7 @@ impl Keyspace {
             curve: Curve::default(),
             active_expire: AtomicBool::new(true),
             keeps_expired: AtomicBool::new(false),
-            dropper: spawn_dropper(Arc::clone(&drops_pending)),
-            drops_pending,
+            dropper: Dropper::spawn(),
             reserved_shards: AtomicShardSet::default(),
             reserved_count: AtomicUsize::new(0),
             shards_with_events: AtomicShardSet::default(),
@@ -398,36 +385,6 @@ impl Keyspace {
         self.keeps_expired.store(on, Ordering::Relaxed);
     }
 
-    /// Databases and large values that await their background drop.
-    pub fn drops_pending(&self) -> usize {
-        self.drops_pending.load(Ordering::Relaxed)
-    }
-
-    /// Hands a removed database to the background thread, which drops it.
-    pub fn drop_db(&self, db: Box<Db>) {
-        self.drop_later(DeferredDrop::Db(db));
-    }
-
-    /// Drops a removed value, on the background thread if it is large.
-    pub(crate) fn drop_object(&self, object: Object) {
-        // Writes can evict large strings faster than a busy machine runs that thread, and one
-        // allocation is freed quickly.
-        let is_urgent = matches!(object.value, Value::Str(_)) && self.drops_pending() > 0;
-        if object.heap_bytes() > BACKGROUND_DROP_BYTES && !is_urgent {
-            self.drop_later(DeferredDrop::Object(object));
-        }
-    }
-
-    fn drop_later(&self, dropped: DeferredDrop) {
-        self.drops_pending.fetch_add(1, Ordering::Relaxed);
-        // If the queue is full, the calling thread drops the value itself.
-        if let Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) =
-            self.dropper.try_send(dropped)
-        {
-            self.drops_pending.fetch_sub(1, Ordering::Relaxed);
-        }
-    }
-
     /// `maxmemory` in bytes; 0 means no limit.
     #[inline]
     pub fn limit_bytes(&self) -> u64 {
@@ -625,22 +582,4 @@ impl Keyspace {
             }
         }
     }
-}
-
-fn spawn_dropper(pending: Arc<AtomicUsize>) -> SyncSender<DeferredDrop> {
-    let (sender, receiver) = sync_channel::<DeferredDrop>(DROP_QUEUE_MAX);
-    let spawned = std::thread::Builder::new()
-        .name("larder-drop".into())
-        .spawn(move || {
-            for dropped in receiver {
-                match dropped {
-                    DeferredDrop::Db(db) => drop(db),
-                    DeferredDrop::Object(object) => drop(object),
-                }
-                pending.fetch_sub(1, Ordering::Relaxed);
-            }
-        });
-    // If the thread cannot start, the receiver is gone, and callers drop values themselves.
-    drop(spawned);
-    sender
 }

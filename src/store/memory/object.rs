@@ -6,9 +6,6 @@ use crate::memory::size_class::{allocated_bytes, size_class};
 use crate::value::Value;
 use crate::value::relocator::{Paused, Relocator};
 
-/// Larger values are dropped on a background thread, not by the command that removes them.
-pub(crate) const BACKGROUND_DROP_BYTES: usize = 1024 * 1024;
-
 /// A value, together with its key if that is too long for the entry.
 #[derive(Debug)]
 pub(crate) struct Object {

@@ -440,7 +440,7 @@ impl IncomingSlots {
             // Freeing a large collection under the lock would stall the shard's clients.
             drop(shard);
             for object in garbage {
-                keyspace.drop_object(object);
+                keyspace.dropper.drop_object(object);
             }
         }
     }

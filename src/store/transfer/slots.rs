@@ -167,7 +167,7 @@ impl Keyspace {
         }
         drop(shard);
         if let Some(db) = purged {
-            self.drop_db(db);
+            self.dropper.drop_db(db);
         }
     }
 

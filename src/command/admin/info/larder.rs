@@ -46,7 +46,7 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             format_args!("keys={keys},bytes={bytes},free_bytes={free},ghost_bytes={ghost}"),
         );
     });
-    text.field("drops_pending", hub.keyspace.drops_pending());
+    text.field("drops_pending", hub.keyspace.dropper.pending());
     text.field(
         "overview_reports",
         hub.overviews.reports_made.load(Ordering::Relaxed),

@@ -275,7 +275,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         used.checked_div(entries).unwrap_or(0),
     );
     text.field("active_defrag_running", 0);
-    text.field("lazyfree_pending_objects", keyspace.drops_pending());
+    text.field("lazyfree_pending_objects", keyspace.dropper.pending());
     text.field("lazyfreed_objects", 0);
     allocator_fields(text, allocator::bytes().map(shown), resident);
 }
