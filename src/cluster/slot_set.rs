@@ -36,6 +36,18 @@ impl SharedSlotSet {
         }
     }
 
+    /// Adds a slot. Returns false if the set has it already.
+    pub fn insert(&self, slot: Slot) -> bool {
+        let bit = 1 << (slot.number() % 64);
+        self.0[usize::from(slot.number()) / 64].fetch_or(bit, Ordering::AcqRel) & bit == 0
+    }
+
+    /// Removes a slot.
+    pub fn remove(&self, slot: Slot) {
+        let bit = 1 << (slot.number() % 64);
+        self.0[usize::from(slot.number()) / 64].fetch_and(!bit, Ordering::AcqRel);
+    }
+
     /// Replaces the slots.
     pub fn store(&self, slots: &SlotSet) {
         for (word, bits) in self.0.iter().zip(&slots.0) {

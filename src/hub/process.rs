@@ -8,7 +8,7 @@ use crate::memory::grants::Grants;
 use crate::memory::import_monitor::ImportMonitor;
 use crate::memory::resident::ResidentMemory;
 use larder_base::clock::UnixTime;
-use larder_base::lock::Mutex;
+use larder_base::lock::RwLock;
 
 /// Identity of this process, and settings that end with it.
 pub struct ProcessState {
@@ -21,7 +21,7 @@ pub struct ProcessState {
     /// The number of evicted keys at the last check of the memory.
     pub(crate) checked_evictions: AtomicU64,
     pub import_monitor: ImportMonitor,
-    pub(crate) grants: Mutex<Grants>,
+    pub(crate) grants: RwLock<Grants>,
     /// Disables background work such as expiry, for tests (DEBUG PAUSE-CRON).
     pub background_paused: AtomicBool,
 }
@@ -36,7 +36,7 @@ impl ProcessState {
             resident: ResidentMemory::with_current_baseline(),
             checked_evictions: AtomicU64::new(0),
             import_monitor: Default::default(),
-            grants: Mutex::default(),
+            grants: RwLock::default(),
             background_paused: AtomicBool::new(false),
         }
     }

@@ -52,9 +52,9 @@ impl Hub {
                 budget.data / step * step,
                 budget.limit,
             );
-            let is_known = self.process.grants.lock().basis == basis;
+            let is_known = self.process.grants.read().basis == basis;
             let divided = if is_known { None } else { self.divide(&view) };
-            let mut grants = self.process.grants.lock();
+            let mut grants = self.process.grants.write();
             if let Some(divided) = divided {
                 *grants = Grants { basis, ..divided };
                 budget = ledger.budget();
@@ -140,7 +140,7 @@ impl Hub {
         if budget.excess() <= 0 || self.keyspace.is_making_room_by_compression() {
             return 0;
         }
-        let grants = self.process.grants.lock();
+        let grants = self.process.grants.read();
         let debt = budget.debt(
             grants.surpluses.get(&primary).copied().unwrap_or(0),
             grants.all_surpluses,
@@ -171,7 +171,7 @@ impl Hub {
             && budget.is_full_as_replica(
                 self.keyspace
                     .evicts()
-                    .then(|| self.process.grants.lock().evictable_bytes),
+                    .then(|| self.process.grants.read().evictable_bytes),
             );
         if !is_full {
             return false;

@@ -3,26 +3,57 @@
 //! A claim checks the copies once, and then keeps their slots from being served, purged or copied
 //! again until it ends. So its changes take effect as if they were all applied at its begin, and no
 //! lock is held in between.
+//!
+//! Each message of a stream needs a claim, so that takes no lock while the copies stay as they are.
+//! As in Dekker's algorithm, a claim marks its slots and then reads the revision, while the holder
+//! of the lock raises the revision and then reads the marks. So one of them sees the other.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use crate::slots::copies::CopiesOf;
-use crate::slots::ownership::SlotOwnership;
-use larder_base::invariant;
+use crate::slots::ownership::{OwnershipState, SlotOwnership};
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeId;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_set::{SharedSlotSet, SlotSet};
 
 /// Time between two checks for the last claims of a node that has stopped.
 const STOP_CHECK: Duration = Duration::from_millis(1);
 
+/// The claims of a node. The methods with a state are for the holder of the ownership's lock.
+#[derive(Default)]
+pub(super) struct Claims {
+    /// They are neither served nor purged before the end of their claim.
+    slots: SharedSlotSet,
+    revision: AtomicU64,
+}
+
+impl Claims {
+    /// Grows with each change of the copies or of the slot table, and with each [`Self::read`].
+    pub(super) fn revision(&self) -> u64 {
+        fence(Ordering::SeqCst);
+        self.revision.load(Ordering::Relaxed)
+    }
+
+    /// Makes the next claim of each thread check the copies again, under the lock.
+    pub(super) fn invalidate(&self, _locked: &OwnershipState) {
+        self.revision.fetch_add(1, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
+    }
+
+    /// The claimed slots. No further claim begins until the caller releases the lock.
+    pub(super) fn read(&self, locked: &OwnershipState) -> SlotSet {
+        self.invalidate(locked);
+        self.slots.load()
+    }
+}
+
 /// The right to change the copies of some slots. When the value is dropped, this node serves those
 /// that it has received in the meantime.
-pub struct Claim {
-    ownership: Arc<SlotOwnership>,
+pub struct Claim<'a> {
+    ownership: &'a SlotOwnership,
     slots: Vec<Slot>,
     /// Revision of the copies at the begin.
     revision: u64,
@@ -37,55 +68,61 @@ pub struct BatchInProgress<'a> {
 
 impl SlotOwnership {
     /// Claims slots of a primary. `None` if `is_valid` rejects the present copies, or another claim
-    /// has one of the slots.
+    /// has one of the slots. `copies` keeps those of the primary from one call to the next.
     pub fn claim(
-        self: &Arc<Self>,
+        &self,
         primary: NodeId,
-        slots: Vec<Slot>,
-        is_valid: impl FnOnce(&CopiesOf, &[Slot]) -> bool,
-    ) -> Option<Claim> {
-        let mut state = self.state.lock();
-        self.drop_flushed_copies(&mut state);
-        // Each message of a stream has a claim, which must not cost operations on whole sets.
-        if !state.copies.by_primary.contains_key(&primary) {
-            let copies = self.present_copies(&mut state, primary);
-            state.copies.by_primary.insert(primary, copies);
-        }
-        debug_assert!({
-            let present = self.present_copies(&mut state, primary);
-            let known = state.copies.by_primary.get(&primary);
-            known.is_none_or(|known| known.complete == present.complete)
-        });
+        copies: &mut CopiesOf,
+        mut slots: Vec<Slot>,
+        is_valid: impl Fn(&CopiesOf, &[Slot]) -> bool,
+    ) -> Option<Claim<'_>> {
+        slots.sort_unstable();
+        slots.dedup();
 
-        let is_claimed = slots.iter().any(|slot| state.claimed.contains(*slot));
-        if is_claimed || !is_valid(state.copies.by_primary.get(&primary)?, &slots) {
-            return None;
+        if copies.revision == self.copies_revision() && is_valid(copies, &slots) {
+            let claim = self.mark(slots, copies.revision)?;
+            if copies.revision == self.claims.revision() {
+                return Some(claim);
+            }
+            slots = claim.slots.clone();
         }
-        for slot in &slots {
-            state.claimed.insert(*slot);
-        }
-        Some(Claim {
-            ownership: Arc::clone(self),
+
+        let mut state = self.state.lock();
+        *copies = self.present_copies(&mut state, primary);
+        is_valid(copies, &slots).then(|| self.mark(slots, copies.revision))?
+    }
+
+    /// Marks slots as claimed, unless another claim has one of them.
+    fn mark(&self, mut slots: Vec<Slot>, revision: u64) -> Option<Claim<'_>> {
+        let taken = slots
+            .iter()
+            .position(|slot| !self.claims.slots.insert(*slot));
+        slots.truncate(taken.unwrap_or(slots.len()));
+
+        // The drop of an incomplete claim removes its marks.
+        let claim = Claim {
+            ownership: self,
             slots,
-            revision: state.copies.revision,
-        })
+            revision,
+        };
+        taken.is_none().then_some(claim)
     }
 
     /// Waits until no slot is claimed. A node that has stopped has no copies, so it grants no
     /// further claims.
     pub(super) async fn wait_for_claims(&self) {
-        while !self.state.lock().claimed.is_empty() {
+        while !self.claims.read(&self.state.lock()).is_empty() {
             sleep(STOP_CHECK).await;
         }
     }
 }
 
-impl Claim {
+impl Claim<'_> {
     /// Begins an atomic batch in some of the claimed slots. `None` if this node has stopped: its
     /// snapshot will have these copies as complete ones, so they must never have half of an atomic
     /// batch.
     pub fn begin_batch(&self, slots: Box<SlotSet>) -> Option<BatchInProgress<'_>> {
-        let ownership = &*self.ownership;
+        let ownership = self.ownership;
         let mut state = ownership.state.lock();
         if ownership.hub.cluster.router.is_stopped() {
             return None;
@@ -104,22 +141,18 @@ impl Drop for BatchInProgress<'_> {
     }
 }
 
-impl Drop for Claim {
+impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        let ownership = &*self.ownership;
-        let mut state = ownership.state.lock();
-        invariant::check(
-            self.slots.iter().all(|slot| state.claimed.contains(*slot)),
-            "a slot has one claim at a time",
-        );
+        let ownership = self.ownership;
         for slot in &self.slots {
-            state.claimed.remove(*slot);
+            ownership.claims.slots.remove(*slot);
         }
-        // A purge or a take-over can have waited for this claim only if the copies or the table
-        // have changed.
-        if state.copies.revision == self.revision {
+        // A purge or a take-over can have waited for this claim only if it has read the claims.
+        if ownership.claims.revision() == self.revision {
             return;
         }
+
+        let mut state = ownership.state.lock();
         ownership.has_dirty_slots.notify_one();
         if self.slots.iter().any(|slot| state.view.is_local(*slot)) {
             ownership

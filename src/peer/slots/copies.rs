@@ -1,7 +1,6 @@
 //! State of the copies that this node has of other nodes' slots.
 //! [`replica_slots`](super::replica_slots) reports the events to it.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use larder_cluster::copies::{CopyStates, ForbiddenTransition, LocalCopy};
@@ -16,16 +15,12 @@ pub(super) struct Copies {
     pub in_batch: SlotSet,
     /// Slots of which this node should be a replica.
     pub planned: SlotSet,
-    /// Grows with each change of the copies or of the slot table.
-    pub revision: u64,
-    /// The copies of some primaries at this revision.
-    pub by_primary: BTreeMap<NodeId, CopiesOf>,
 }
 
 /// The copies that this node has of one primary's slots.
 #[derive(Default)]
 pub struct CopiesOf {
-    /// The revision of all copies at the time of the call.
+    /// The [revision](super::ownership::SlotOwnership::copies_revision) at the time of the call.
     pub revision: u64,
     pub replica_slots: SlotSet,
     pub complete: SlotSet,

@@ -30,6 +30,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, watch};
 
+use crate::slots::claim::Claims;
 use crate::slots::client_notices::SlotLossNotifier;
 use crate::slots::copies::Copies;
 use crate::slots::eviction_delay::EvictionDelay;
@@ -58,6 +59,7 @@ pub struct SlotOwnership {
     /// The cluster that this node belonged to before its start, if any.
     known_cluster: ClusterId,
     pub(super) state: OuterMutex<OwnershipState>,
+    pub(super) claims: Claims,
     table: watch::Sender<Arc<SlotTable>>,
     /// See [`Self::newest`]. The lease changes under its lock, so that a lease of an earlier
     /// generation is never extended after its end.
@@ -79,8 +81,6 @@ pub(super) struct OwnershipState {
     pub(super) copies: Copies,
     /// Slots that may have stale keys.
     pub(super) dirty: SlotSet,
-    /// Slots with a [claim](super::claim). They are neither served nor purged before its end.
-    pub(super) claimed: SlotSet,
     /// Slots in the pause of a copy or hand-over from this node.
     paused: SlotSet,
     /// Paused slots of which all in-sync members have every write.
@@ -123,7 +123,6 @@ impl SlotOwnership {
             epochs: vec![0; ALL_SLOTS_COUNT],
             copies: Copies::default(),
             dirty: SlotSet::default(),
-            claimed: SlotSet::default(),
             paused: SlotSet::default(),
             replicated: SlotSet::default(),
             unlogged: UnloggedSlots::default(),
@@ -137,6 +136,7 @@ impl SlotOwnership {
             process,
             known_cluster,
             state: OuterMutex::new(state),
+            claims: Claims::default(),
             table: watch::Sender::new(Arc::default()),
             newest: watch::Sender::new(Arc::default()),
             has_dirty_slots: Notify::new(),
@@ -343,7 +343,7 @@ impl SlotOwnership {
         }
         let view = Arc::clone(&state.view);
         let mut ready = SlotSet::default();
-        let busy = state.dirty.union(&state.claimed);
+        let busy = state.dirty.union(&self.claims.read(state));
         // The withheld slots are determined again below. Those that have another owner now were
         // given back.
         let given_back =
@@ -481,9 +481,10 @@ impl SlotOwnership {
     /// Purges some stale keys. Returns whether there are more.
     pub fn purge_dirty_some(&self) -> bool {
         let mut state = self.state.lock();
+        let claimed = self.claims.read(&state);
         let dirty: Vec<Slot> = state
             .dirty
-            .without(&state.claimed)
+            .without(&claimed)
             .iter()
             .take(DIRTY_SLOTS_PER_STEP)
             .collect();
@@ -503,7 +504,7 @@ impl SlotOwnership {
             }
         }
         // The end of a claim wakes the purge again.
-        let has_more = !state.dirty.is_subset(&state.claimed);
+        let has_more = !state.dirty.is_subset(&claimed);
         if has_own {
             self.hub.cluster.router.serve(&self.acquire(&mut state));
             self.changes.send_replace(());

@@ -101,7 +101,7 @@ impl SlotOwnership {
         let keyspace = &self.hub.keyspace;
         // A recovery may have made a database unused again. Its old keys are no valid copy.
         let empty: SlotSet = new
-            .without(&state.claimed)
+            .without(&self.claims.read(state))
             .iter()
             .filter(|slot| keyspace.slot_len(*slot) == 0)
             .collect();
@@ -165,8 +165,7 @@ impl SlotOwnership {
     /// Call it after each change of the copies.
     pub(super) fn publish_copies(&self, state: &mut OwnershipState) {
         let router = &self.hub.cluster.router;
-        state.copies.revision += 1;
-        state.copies.by_primary.clear();
+        self.claims.invalidate(state);
         self.changes.send_replace(());
         self.publish_readable_copies(state);
         // FLUSHALL waits for these slots. They have no log here yet, so their replicas would miss
@@ -312,7 +311,9 @@ impl SlotOwnership {
         self.drop_flushed_copies(&mut state);
         let table = &state.view.table;
         // An in-sync copy may take over at any moment, so a new copy must not replace it.
-        let busy = table.in_sync_slots(self.process.id).union(&state.claimed);
+        let busy = table
+            .in_sync_slots(self.process.id)
+            .union(&self.claims.read(&state));
         if primary == self.process.id
             || self.hub.cluster.router.is_stopped()
             || !slots.is_subset(&table.owned_slots(primary).without(&busy))
@@ -324,11 +325,13 @@ impl SlotOwnership {
         true
     }
 
-    /// A number that changes whenever the result of [`Self::copies_of`] may.
-    pub(crate) fn copies_revision(&self) -> u64 {
-        let mut state = self.state.lock();
-        self.drop_flushed_copies(&mut state);
-        state.copies.revision
+    /// A number that changes whenever the result of [`Self::copies_of`] may. It takes no lock
+    /// unless the store has lost copies.
+    pub fn copies_revision(&self) -> u64 {
+        if self.hub.keyspace.has_copy_losses() {
+            self.drop_flushed_copies(&mut self.state.lock());
+        }
+        self.claims.revision()
     }
 
     /// The copies of the slots that a node owns by the current table.
@@ -344,7 +347,7 @@ impl SlotOwnership {
             .slots(LocalCopy::is_current)
             .intersection(&state.view.table.owned_slots(primary));
         CopiesOf {
-            revision: state.copies.revision,
+            revision: self.claims.revision(),
             complete: state
                 .copies
                 .states

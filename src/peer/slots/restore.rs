@@ -43,10 +43,7 @@ impl SlotOwnership {
             complete: complete.union(&self.replicated_slots(&state)).to_ranges(),
             outdated: others.without(&complete).union(&state.withheld).to_ranges(),
         };
-        state.copies = Copies {
-            revision: copies.revision,
-            ..Copies::default()
-        };
+        state.copies = Copies::default();
         state.unlogged = Default::default();
         state.withheld = SlotSet::default();
         self.publish_copies(&mut state);
