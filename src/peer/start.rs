@@ -28,7 +28,8 @@ use crate::probes;
 use crate::pubsub::state::PeerQueues;
 use crate::pubsub::{event_demand, forwarding};
 use crate::replication::journals::checkpoints;
-use crate::replication::{anti_entropy, clock_steps, handover, in_sync, sender};
+use crate::replication::sender::Senders;
+use crate::replication::{anti_entropy, clock_steps, handover, in_sync};
 use crate::reports;
 use crate::rpc::client::RpcClient;
 use crate::rpc::message::RpcRequest;
@@ -377,11 +378,13 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
 
     // The node has the hub, so the hub must not keep the node.
     let weak = Arc::downgrade(node);
+    let senders = Arc::new(Senders::new(node));
     hub.replication.start_senders(Box::new(move |worker| {
         let node = weak.upgrade();
+        let senders = Arc::clone(&senders);
         Box::pin(async move {
             if let Some(node) = node {
-                sender::send_changes(node, worker).await;
+                senders.serve(&node, worker).await;
             }
         })
     }));

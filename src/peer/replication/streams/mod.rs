@@ -1,7 +1,7 @@
 //! The streams of changes from this node to its replicas: their slots, and their progress.
 //!
-//! Each worker sends the changes of its *share* of the shards, so a replica has one stream from
-//! each share. A request *attaches* the replica: it names the slots, and opens all these streams.
+//! The shards are divided into one *share* for each worker, and a replica has one stream from each
+//! share. A request *attaches* the replica: it names the slots, and opens all these streams.
 //! If one of them ends, the replica is attached anew.
 //!
 //! What holds for a replica as a whole is under one lock, which no write passes. Each share has a
@@ -37,6 +37,7 @@ use larder_base::lock::{MutexGuard, OuterMutex};
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
+use larder_store::compression::DictionaryName;
 
 /// A replica that makes progress may lag by this many times the time that one without progress has.
 const LAG_PER_STALL: u32 = 4;
@@ -129,7 +130,7 @@ impl ReplicaStreams {
     pub fn new(hub: Arc<Hub>) -> Self {
         let workers = hub.stats.workers.len();
         let count = workers.min(hub.keyspace.shards()).clamp(1, SENDERS_MAX);
-        hub.keyspace.log_signals.set_readers(count);
+        hub.keyspace.log_signals.set_shares(count);
 
         let totals = Arc::default();
         let shares = (0..count)
@@ -144,7 +145,7 @@ impl ReplicaStreams {
         }
     }
 
-    /// Number of shares. The first workers have one each.
+    /// Number of shares, and of the first workers, which serve them.
     pub(crate) fn share_count(&self) -> usize {
         self.shares.len()
     }
@@ -161,7 +162,7 @@ impl ReplicaStreams {
 
     /// Locks the share that has a shard.
     fn share_of(&self, shard: usize) -> MutexGuard<'_, Share> {
-        let number = self.hub.keyspace.log_signals.reader_of(shard);
+        let number = self.hub.keyspace.log_signals.share_of(shard);
         self.shares[number].0.lock()
     }
 
@@ -286,6 +287,11 @@ impl ReplicaStreams {
                 && replica.counted.is_empty()
                 && self.all_streams(replica, |stream| stream.is_open)
         })
+    }
+
+    /// The dictionary that a replica has named last.
+    pub(crate) fn dictionary_of(&self, to: NodeProcess) -> Option<DictionaryName> {
+        self.shares[0].0.lock().stream(to.id)?.replica_dictionary
     }
 
     /// Slots of which a replica has a copy that follows the changes.
