@@ -249,6 +249,7 @@ async fn handle_request(
         | RpcRequest::SampleKeys { .. }
         | RpcRequest::KeyChecksums { .. }
         | RpcRequest::CopyRecords { .. }
+        | RpcRequest::OfferDictionary
         | RpcRequest::CompleteCopy { .. } => answer_primary(node, process, &request, payload).await,
         RpcRequest::Bootstrap(_) | RpcRequest::Publish { .. } | RpcRequest::Progress(_) => {
             RpcResponse::Malformed

@@ -1,7 +1,6 @@
 //! Cooperative scheduling on the threads of a node. Failovers and replies to clients depend on
 //! them, so no task may block one for long.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -10,12 +9,9 @@ use crate::transport::threads::task_result;
 use larder_base::cpu_yield::yield_cpu;
 use larder_store::keyspace::Keyspace;
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::record::PART_BYTES;
 
 /// Longest wait for the lock of a shard. A command may hold it for longer than a lease.
 pub(crate) const LOCK_WAIT: Duration = Duration::from_millis(1);
-/// Time between two checks of a training.
-const TRAINING_WAIT: Duration = Duration::from_millis(10);
 
 /// Yields to other threads on this CPU, and then to other tasks on this thread.
 pub(crate) async fn yield_to_others() {
@@ -29,14 +25,6 @@ pub(crate) async fn wait_for_shards(keyspace: &Keyspace, shards: ShardSet) {
         while keyspace.try_lock_for(shard, LOCK_WAIT).is_none() {
             sleep(LOCK_WAIT).await;
         }
-    }
-}
-
-/// Waits while the next records would evict keys that a new dictionary may save. That happens at
-/// most once each time the node becomes full, and takes about 0.2 s.
-pub(crate) async fn wait_for_training(keyspace: &Arc<Keyspace>) {
-    while keyspace.awaits_training(PART_BYTES) {
-        sleep(TRAINING_WAIT).await;
     }
 }
 

@@ -19,7 +19,7 @@ use larder_rdb::version::RdbVersion;
 use larder_rdb::writer::SnapshotWriter;
 use larder_store::capture::records::RecordBuffer;
 use larder_store::capture::walk::{SnapshotWalk, WalkStep, find_field_ttl_keys};
-use larder_store::compression::snapshot::DICTIONARY_FIELD;
+use larder_store::compression::exchange::DICTIONARY_FIELD;
 
 /// The auxiliary field with the state of a cluster node that has shut down.
 pub(crate) const NODE_FIELD: &str = "larder-node";

@@ -80,7 +80,7 @@ impl ShardMap {
     }
 
     /// The database that has a shard for itself; 0 for a hash shard.
-    fn database_of_shard(&self, shard: usize) -> usize {
+    pub fn database_of_shard(&self, shard: usize) -> usize {
         (shard + 1).saturating_sub(self.hash_shards())
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use larder::base::rng::Rng;
 use larder::base::text::counted;
 use larder::persistence::save::SLOTS_FIELD;
-use larder::store::compression::snapshot::DICTIONARY_FIELD;
+use larder::store::compression::exchange::DICTIONARY_FIELD;
 use support::compression::NEVER;
 use support::data::{larder, start_loaded, wait_for_info};
 use support::documents::{

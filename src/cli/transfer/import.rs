@@ -33,7 +33,7 @@ use larder_persistence::redis::follow::stages::{FollowOptions, follow};
 use larder_rdb::reader::BatchReader;
 use larder_rdb::restart::expand_batch;
 use larder_rdb::skipped::SkippedKeys;
-use larder_store::compression::snapshot::Dictionaries;
+use larder_store::compression::exchange::Dictionaries;
 
 const POLL: Duration = Duration::from_millis(100);
 /// Connections in a row that may fail, about one each second.

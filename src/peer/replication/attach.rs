@@ -1,4 +1,5 @@
-//! Keeps a replica attached: requests its streams, and opens their links.
+//! Keeps a replica attached: requests its streams, opens their links, and offers it this node's
+//! dictionary for compression.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +11,12 @@ use tokio::time::sleep;
 use crate::node::Node;
 use crate::replication::streams::Reach;
 use crate::rpc::client::RpcError;
-use crate::rpc::message::RpcResponse;
+use crate::rpc::message::{RpcRequest, RpcResponse};
 use crate::transport::pool::{LinkError, Occupant};
+use larder_base::clock::MonoTime;
 use larder_base::limits::GATEWAY_DIALS_MAX;
 use larder_cluster::id::NodeProcess;
+use larder_store::compression::DictionaryName;
 
 /// Timeout of the request that attaches a replica.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,6 +24,47 @@ const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
 const REATTACH: Duration = Duration::from_millis(2);
 /// Pause before a retry.
 const RETRY: Duration = Duration::from_millis(50);
+/// Time between two comparisons of the dictionaries, and the first pause after an offer.
+const OFFER_CHECK: Duration = Duration::from_secs(1);
+/// The pause doubles up to this while both nodes keep their dictionaries.
+const OFFER_PAUSE_MAX: Duration = Duration::from_secs(3600);
+
+/// The schedule of the offers to one replica.
+#[derive(Default)]
+struct Offers {
+    /// The dictionaries of this node and of the replica at the last offer.
+    dictionaries: [Option<DictionaryName>; 2],
+    pause: Duration,
+    next_at: MonoTime,
+}
+
+impl Offers {
+    /// Offers this node's dictionary if the replica has another one, and waits for the next check.
+    async fn check(&mut self, node: &Node, to: NodeProcess) {
+        let keyspace = &node.hub().keyspace;
+        let dictionaries = [keyspace.dictionary_name(), node.streams().dictionary_of(to)];
+        if std::mem::replace(&mut self.dictionaries, dictionaries) != dictionaries {
+            self.pause = Duration::ZERO;
+            self.next_at = MonoTime::ZERO;
+        }
+
+        let now = node.clock().mono_time();
+        if dictionaries[0] != dictionaries[1]
+            && now >= self.next_at
+            && let Some(offer) = keyspace.make_offer()
+        {
+            self.pause = (2 * self.pause).clamp(OFFER_CHECK, OFFER_PAUSE_MAX);
+            self.next_at = now + self.pause;
+            // The acknowledgements of the streams will show whether it was taken.
+            let request = RpcRequest::OfferDictionary;
+            let _ = node
+                .rpc()
+                .call_bulk(to.id, &request, &offer, ATTACH_TIMEOUT)
+                .await;
+        }
+        sleep(OFFER_CHECK).await;
+    }
+}
 
 /// Attaches a replica whenever one of its streams has closed, as long as the node has them. Run it
 /// on the control thread, so that no stream opens between two awaits of the tasks there.
@@ -29,6 +73,7 @@ pub(crate) async fn keep_attached(node: Arc<Node>, to: NodeProcess) {
         return;
     };
     let mut secrets = node.rpc().pool().subscribe_to_secrets();
+    let mut offers = Offers::default();
 
     while is_current(&node, to, &closed) {
         let attached_at = node.clock().mono_time();
@@ -43,6 +88,7 @@ pub(crate) async fn keep_attached(node: Arc<Node>, to: NodeProcess) {
                 // The replica may know only a secret that is no longer valid.
                 Ok(()) = secrets.changed() => node.streams().disconnect(to),
                 () = closed.notified() => {}
+                () = offers.check(&node, to) => {}
             }
         }
 

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::rpc::message::{self, SendTime};
 use larder_base::slot::Slot;
 use larder_hub::memory::clients::ArrivingChange;
+use larder_store::compression::DictionaryName;
 use larder_store::transfer::incoming::LostKey;
 
 /// Length of a part without its changes.
@@ -45,6 +46,9 @@ pub struct MessageHeader {
     pub sent: SendTime,
     /// Number of lost keys of which the primary has learned in this stream.
     pub known_missing: u64,
+    /// The dictionary of the stored bytes in this message. The replica has named it in an
+    /// acknowledgement. It changes only between atomic batches.
+    pub dictionary: Option<DictionaryName>,
 }
 
 /// A replica's response to all messages of a stream until now.
@@ -64,6 +68,8 @@ pub struct Acknowledgement {
     pub is_full: bool,
     /// The replica refuses all further messages of this stream.
     pub is_refused: bool,
+    /// The dictionary whose stored bytes the replica takes.
+    pub dictionary: Option<DictionaryName>,
 }
 
 impl Acknowledgement {

@@ -17,7 +17,7 @@ use larder_base::slot::Slot;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 
-/// Bounds of a batch. It takes some 20 ms, and a failure repeats no more than that.
+/// Bounds of a batch. It takes some 50 ms, and a failure repeats no more than that.
 const BATCH_SLOTS_MAX: usize = 4096;
 const BATCH_BYTES_MAX: u64 = 4 << 20;
 /// A changed key counts as this many times its name.
@@ -190,7 +190,7 @@ async fn copy_batch(node: &Node, to: NodeProcess, candidates: SlotSet) -> EndedB
     for (index, slot) in candidates.iter().enumerate() {
         let name_bytes = differences.known.get(&slot);
         let bytes = name_bytes.map_or_else(
-            || keyspace.plain_slot_bytes(slot),
+            || keyspace.slots_bytes([slot]),
             |bytes| bytes.saturating_mul(BYTES_PER_NAME_BYTE),
         );
         sent_bytes = sent_bytes.saturating_add(bytes);

@@ -184,7 +184,7 @@ impl<'a> FirstCopy<'a> {
             .map_err(|_| TransferError::ChangesTooFast)?
     }
 
-    async fn prepare(&self, bytes: u64) -> Result<(), TransferError> {
+    async fn prepare(&mut self, bytes: u64) -> Result<(), TransferError> {
         let request = RpcRequest::PrepareCopy(CopyRequest {
             copy: self.number,
             slots: self.slots.to_ranges(),
@@ -192,9 +192,10 @@ impl<'a> FirstCopy<'a> {
             table: self.node.ownership().table().full_version(),
         });
         match self.call(&request).await? {
-            RpcResponse::Done => Ok(()),
-            other => Err(other.into()),
+            RpcResponse::CopyPrepared { dictionary } => self.send_buffer.dictionary = dictionary,
+            other => return Err(other.into()),
         }
+        Ok(())
     }
 
     /// Sends the keys that the journals name, and clears the slots in which the node has old keys

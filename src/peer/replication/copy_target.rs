@@ -1,20 +1,26 @@
 //! First copy at the replica: applies the records of the primary in order.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
 
 use crate::replication::error::RequestRefused;
 use crate::replication::primary_clock::PrimaryClock;
 use crate::rpc::message::{CopyRequest, SendTime};
-use crate::slots::claim::Claim;
 use crate::slots::copies::CopiesOf;
 use crate::slots::ownership::SlotOwnership;
-use crate::task_yield::{wait_for_shards, wait_for_training, yield_to_others};
+use crate::task_yield::{wait_for_shards, yield_to_others};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
+use larder_store::compression::DictionaryName;
 use larder_store::shard_set::ShardSet;
 use larder_store::transfer::incoming::{IncomingSlots, LostKey};
+use larder_store::transfer::record::PART_BYTES;
 
+/// Time between two checks of a training.
+const TRAINING_CHECK: Duration = Duration::from_millis(10);
 const COPY_ENDED: &str = "the slots have another owner, or FLUSHALL removed the copied keys";
 
 /// A first copy that this node receives. Its methods return the reason if the copy has failed.
@@ -30,8 +36,8 @@ pub struct IncomingCopy {
     clock: PrimaryClock,
     /// Number of received messages.
     messages: u64,
-    /// Revision of the node's copies at the last check.
-    revision: u64,
+    /// The node's copies at the last check.
+    copies: CopiesOf,
 }
 
 impl IncomingCopy {
@@ -46,7 +52,9 @@ impl IncomingCopy {
         if !ownership.begin_copies(primary, &slots) {
             return Err("the other node has another slot table".into());
         }
-        let incoming = IncomingSlots::begin(&hub.keyspace, &slots.iter().collect::<Vec<_>>());
+        let mut incoming = IncomingSlots::begin(&hub.keyspace, &slots.iter().collect::<Vec<_>>());
+        incoming.dictionary = hub.keyspace.dictionary();
+
         Ok(Self {
             shards: hub.keyspace.shard_map().shards_of(slots.iter()),
             hub,
@@ -57,8 +65,13 @@ impl IncomingCopy {
             incoming,
             clock: PrimaryClock::default(),
             messages: 0,
-            revision: 0,
+            copies: CopiesOf::default(),
         })
+    }
+
+    /// The dictionary whose stored bytes this copy takes.
+    pub(crate) fn dictionary(&self) -> Option<DictionaryName> {
+        Some(self.incoming.dictionary.as_ref()?.name)
     }
 
     /// Applies the next message.
@@ -74,14 +87,25 @@ impl IncomingCopy {
         let primary_ms = self.clock.wall_ms(sent, self.hub.clock.boot_time());
         self.incoming
             .set_clock_offset(primary_ms, self.hub.clock.wall_ms());
-        let _claim = self.claim()?;
+
+        // The slot table may change within a step, too.
+        let ownership = Arc::clone(&self.ownership);
+        let is_valid = |copies: &CopiesOf, _: &[_]| is_among(&self.slots, copies);
+        let slots = self.slots.iter().collect();
+        let _claim = ownership
+            .claim(self.primary, &mut self.copies, slots, is_valid)
+            .ok_or(COPY_ENDED)?;
+
         self.hub
             .process
             .resident
             .count_incoming(&self.hub.keyspace, records.len());
         let mut rest = records;
         while !rest.is_empty() {
-            wait_for_training(&self.hub.keyspace).await;
+            // Values that arrive plain may fit only after a training. That takes about 0.2 s.
+            while self.hub.keyspace.awaits_training(PART_BYTES) {
+                sleep(TRAINING_CHECK).await;
+            }
             wait_for_shards(&self.hub.keyspace, self.shards).await;
             self.check_current()?;
             match self
@@ -115,27 +139,19 @@ impl IncomingCopy {
 
     /// Call it before each step: other keys may be in the slots after a change of the slot table.
     fn check_current(&mut self) -> Result<(), &'static str> {
-        if self.revision != self.ownership.copies_revision() {
-            let copies = self.ownership.copies_of(self.primary);
-            if !self.is_among(&copies) {
-                return Err(COPY_ENDED);
-            }
-            self.revision = copies.revision;
+        if self.copies.revision != self.ownership.copies_revision() {
+            self.copies = self.ownership.copies_of(self.primary);
         }
-        Ok(())
+        if is_among(&self.slots, &self.copies) {
+            Ok(())
+        } else {
+            Err(COPY_ENDED)
+        }
     }
+}
 
-    /// Hold the result while keys are changed: the slot table may change within a step, too.
-    fn claim(&self) -> Result<Claim, &'static str> {
-        let slots = self.slots.iter().collect();
-        self.ownership
-            .claim(self.primary, slots, |copies, _| self.is_among(copies))
-            .ok_or(COPY_ENDED)
-    }
-
-    fn is_among(&self, copies: &CopiesOf) -> bool {
-        // A complete copy of these slots is not this one, and its keys must not be changed.
-        self.slots
-            .is_subset(&copies.replica_slots.without(&copies.complete))
-    }
+/// Whether the first copy of these slots is still under way.
+fn is_among(slots: &SlotSet, copies: &CopiesOf) -> bool {
+    // A complete copy of these slots is not this one, and its keys must not be changed.
+    slots.is_subset(&copies.replica_slots.without(&copies.complete))
 }

@@ -15,6 +15,7 @@ use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::sickness::{Finding, Measurement};
 use larder_cluster::slot_table::{ChangeResult, TableChange, TableVersion};
 use larder_hub::pubsub::forward::Scope;
+use larder_store::compression::DictionaryName;
 use larder_store::transfer::incoming::LostKey;
 use larder_store::transfer::journal::KeyNames;
 use larder_store::transfer::slot_journal::{JournalSpan, JournalTail};
@@ -188,6 +189,8 @@ pub enum RpcRequest {
     ReportPaths(PathReport),
     /// The leader asks a voter which processes have sent it a lease request within this time.
     GetAlive { within_ns: u64 },
+    /// The sender's dictionary for compression, in the payload. The receiver may take it.
+    OfferDictionary,
 }
 
 impl RpcRequest {
@@ -219,6 +222,7 @@ impl RpcRequest {
                 | Self::SampleKeys { .. }
                 | Self::KeyChecksums { .. }
                 | Self::EventDemand(_)
+                | Self::OfferDictionary
         )
     }
 }
@@ -289,6 +293,10 @@ pub enum RpcResponse {
     Finding(Finding),
     /// The voter itself, and the processes that have recently sent it a lease request.
     Alive(Vec<NodeProcess>),
+    /// A first copy has begun. It may have the stored bytes of values with this dictionary.
+    CopyPrepared {
+        dictionary: Option<DictionaryName>,
+    },
 }
 
 /// Encodes a message from its header and payload.

@@ -4,25 +4,37 @@
 //! keeps only the content of that block. The headers would add ten bytes to frames of 70, and all
 //! of them follow from the two lengths.
 //!
+//! A *long* string has several blocks, and keeps its whole frame. It gains nothing from a
+//! dictionary, so it is compressed without one, and at a faster level.
+//!
 //! Each thread has its own contexts and buffers, because the readers of a hot key share their lock.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::io::Cursor;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use zstd_safe::{CCtx, CDict, DCtx, DDict};
+use serde::{Deserialize, Serialize};
+use zstd_safe::{CCtx, CDict, DCtx, DDict, SafeResult};
 
 use super::hot_values::HotAccount;
+use crate::value::digest::of_bytes;
 use larder_base::clock::thread_cpu_ns;
 
-/// Longest string that is compressed. Zstandard may split a longer one into several blocks.
-pub(crate) const PLAIN_BYTES_MAX: usize = 128 * 1024 - 1;
-/// Bytes of a block's header. [`Encoder::compress`] leaves them to its caller.
+/// Longest string that is compressed. That holds a lock for about 5 ms.
+pub const STRING_BYTES_MAX: usize = 2 << 20;
+/// Longest value that has a single block, and the longest hash that is compressed.
+pub(crate) const BLOCK_BYTES_MAX: usize = 128 * 1024 - 1;
+/// Bytes of a block's header. An entry has a head of this length instead.
 pub(crate) const BLOCK_HEADER_BYTES: usize = 3;
+/// The head of a long string has one byte more.
+pub(crate) const HEAD_BYTES_MAX: usize = BLOCK_HEADER_BYTES + 1;
 /// Zstandard's default level. Level 1 loses up to a tenth, and higher levels gain at most 3 %.
 pub(super) const LEVEL: i32 = 3;
+/// The level for long strings. With HTML it loses 5 % against level 3, and saves a fifth of the time.
+const LONG_LEVEL: i32 = 1;
 
 const MAGIC: [u8; 4] = 0xFD2F_B528_u32.to_le_bytes();
 /// The bit of a frame's descriptor which says that no window size follows.
@@ -92,11 +104,28 @@ impl Drop for Charge {
     }
 }
 
+/// The hash of a dictionary's content. Nodes that have the same one can exchange stored bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct DictionaryName(pub(super) NonZeroU64);
+
+impl DictionaryName {
+    pub(super) fn of(content: &[u8]) -> Self {
+        Self(NonZeroU64::new(of_bytes(0, 0, content)).unwrap_or(NonZeroU64::MIN))
+    }
+}
+
+impl fmt::Display for DictionaryName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
 /// A dictionary, as far as its compressed values need it.
-pub(crate) struct Dictionary {
+pub struct Dictionary {
+    pub name: DictionaryName,
     /// No other dictionary of the keyspace has this number as long as this one exists.
     pub(crate) number: u8,
-    /// For snapshots. Zstandard does not return its own copy.
+    /// For snapshots and other nodes. Zstandard does not return its own copy.
     pub(super) content: Box<[u8]>,
     tables: DDict<'static>,
     charge: Charge,
@@ -116,6 +145,14 @@ impl fmt::Debug for Dictionary {
         write!(f, "Dictionary({})", self.number)
     }
 }
+
+impl PartialEq for Dictionary {
+    fn eq(&self, other: &Self) -> bool {
+        self.name == other.name
+    }
+}
+
+impl Eq for Dictionary {}
 
 impl fmt::Debug for Encoder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -153,26 +190,30 @@ pub(super) fn context_bytes() -> usize {
 /// A compressed string in the buffer of its thread.
 pub(crate) struct ZstdBlock {
     frame: Vec<u8>,
-    /// Position of the block's header in `frame`.
+    /// Position of the content in `frame`. The bytes before it may be overwritten.
     start: usize,
 }
 
 impl ZstdBlock {
     /// The bytes that [`Dictionary::expand`] needs.
     pub(crate) fn content(&self) -> &[u8] {
-        &self.frame[self.start + BLOCK_HEADER_BYTES..]
+        &self.frame[self.start..]
     }
 
-    /// The content after another header.
-    pub(crate) fn with_header(&mut self, header: [u8; BLOCK_HEADER_BYTES]) -> &[u8] {
-        self.frame[self.start..][..BLOCK_HEADER_BYTES].copy_from_slice(&header);
-        &self.frame[self.start..]
+    /// The content after a head of at most [`HEAD_BYTES_MAX`].
+    pub(crate) fn with_head(&mut self, head: &[u8]) -> &[u8] {
+        let payload = &mut self.frame[self.start - head.len()..];
+        payload[..head.len()].copy_from_slice(head);
+        payload
     }
 }
 
 impl Drop for ZstdBlock {
     fn drop(&mut self) {
-        OUTPUT.set(std::mem::take(&mut self.frame));
+        // No ledger counts the buffers of the threads, so that of a long string is freed.
+        if self.frame.capacity() <= 2 * BLOCK_BYTES_MAX {
+            OUTPUT.set(std::mem::take(&mut self.frame));
+        }
     }
 }
 
@@ -200,13 +241,22 @@ impl Encoder {
         let tables = DDict::try_create(content)?;
         let charge = Charge::new(meter, tables.sizeof() + content.len());
         let dictionary = Arc::new(Dictionary {
+            name: DictionaryName::of(content),
             number,
             content: content.into(),
             tables,
             charge,
         });
-        let tables = CDict::try_create(content, LEVEL)?;
-        let charge = Charge::new(meter, tables.sizeof() + context_bytes);
+        Self::for_dictionary(dictionary, context_bytes)
+    }
+
+    /// As [`Self::new`], for a dictionary that is loaded already.
+    pub(super) fn for_dictionary(
+        dictionary: Arc<Dictionary>,
+        context_bytes: usize,
+    ) -> Option<Self> {
+        let tables = CDict::try_create(&dictionary.content, LEVEL)?;
+        let charge = Charge::new(&dictionary.charge.meter, tables.sizeof() + context_bytes);
         Some(Self {
             dictionary,
             context_bytes,
@@ -220,35 +270,71 @@ impl Encoder {
         self.charge.bytes + self.dictionary.charge.bytes
     }
 
-    /// Compresses up to [`PLAIN_BYTES_MAX`] bytes. `None` if memory is lacking, or if the headers
+    /// Compresses up to [`STRING_BYTES_MAX`] bytes. `None` if memory is lacking, or if the headers
     /// of the frame could not be restored.
     #[inline]
     pub(crate) fn compress(&self, plain: &[u8]) -> Option<ZstdBlock> {
-        debug_assert!(plain.len() <= PLAIN_BYTES_MAX);
-        let mut block = ZstdBlock {
-            frame: OUTPUT.take(),
-            start: 0,
-        };
-        block.frame.clear();
-        block
-            .frame
-            .reserve_exact(zstd_safe::compress_bound(plain.len()));
-        COMPRESSION.with_borrow_mut(|CompressionContext { zstd, calls }| {
-            if zstd.is_none() {
-                *zstd = CCtx::try_create();
-            }
-            let zstd = zstd.as_mut()?;
-            let compress = || zstd.compress_using_cdict(&mut block.frame, plain, &self.tables);
-            self.charge.meter.time(calls, compress).ok()
+        debug_assert!(plain.len() <= STRING_BYTES_MAX);
+        if plain.len() > BLOCK_BYTES_MAX {
+            return self.compress_long(plain);
+        }
+
+        let mut block = self.run(plain.len(), |zstd, frame| {
+            zstd.compress_using_cdict(frame, plain, &self.tables)
         })?;
         let descriptor = *block.frame.get(MAGIC.len())?;
         if descriptor & 0b11_1111 != SINGLE_SEGMENT {
             return None;
         }
-        block.start = MAGIC.len() + 1 + (1 << (descriptor >> 6));
-        let (header, content) = block.frame.get(block.start..)?.split_first_chunk()?;
-        (*header == block_header(content.len(), plain.len())).then_some(block)
+
+        let header_at = MAGIC.len() + 1 + (1 << (descriptor >> 6));
+        let (header, content) = block.frame.get(header_at..)?.split_first_chunk()?;
+        let is_restorable = *header == block_header(content.len(), plain.len());
+        block.start = header_at + BLOCK_HEADER_BYTES;
+        is_restorable.then_some(block)
     }
+
+    /// Compresses bytes of any length as those of a long string.
+    #[inline(never)]
+    pub(super) fn compress_long(&self, plain: &[u8]) -> Option<ZstdBlock> {
+        let mut block = self.run(HEAD_BYTES_MAX + plain.len(), |zstd, frame| {
+            frame.resize(HEAD_BYTES_MAX, 0);
+            zstd.compress(&mut at_end(frame), plain, LONG_LEVEL)
+        })?;
+        block.start = HEAD_BYTES_MAX;
+        Some(block)
+    }
+
+    /// Lets `compress` fill an empty buffer that has room for the frame of `plain_bytes`.
+    #[inline(always)]
+    fn run(
+        &self,
+        plain_bytes: usize,
+        compress: impl FnOnce(&mut CCtx<'static>, &mut Vec<u8>) -> SafeResult,
+    ) -> Option<ZstdBlock> {
+        let mut frame = OUTPUT.take();
+        frame.clear();
+        frame.reserve_exact(zstd_safe::compress_bound(plain_bytes));
+
+        COMPRESSION.with_borrow_mut(|CompressionContext { zstd, calls }| {
+            if zstd.is_none() {
+                *zstd = CCtx::try_create();
+            }
+            let zstd = zstd.as_mut()?;
+            let meter = &self.charge.meter;
+            meter.time(calls, || compress(zstd, &mut frame)).ok()
+        })?;
+        Some(ZstdBlock { frame, start: 0 })
+    }
+}
+
+/// The spare capacity of a buffer, as the output of Zstandard.
+#[inline]
+fn at_end(buffer: &mut Vec<u8>) -> Cursor<&mut Vec<u8>> {
+    let length = buffer.len();
+    let mut end = Cursor::new(buffer);
+    end.set_position(length as u64);
+    end
 }
 
 impl Dictionary {
@@ -257,7 +343,7 @@ impl Dictionary {
         &self.charge.meter.hot
     }
 
-    /// Appends the string of `plain_bytes` that a block has. If it has none, this appends nothing
+    /// Appends the string of `plain_bytes` that `content` has. If it has none, this appends nothing
     /// and returns false.
     #[inline]
     pub(super) fn expand(&self, content: &[u8], plain_bytes: usize, out: &mut Vec<u8>) -> bool {
@@ -268,6 +354,14 @@ impl Dictionary {
                 *zstd = DCtx::try_create();
             }
             let zstd = zstd.as_mut()?;
+            let meter = &self.charge.meter;
+            let mut end = at_end(out);
+            if plain_bytes > BLOCK_BYTES_MAX {
+                return meter
+                    .time(calls, || zstd.decompress(&mut end, content))
+                    .ok();
+            }
+
             let mut headers = [0; MAGIC.len() + 5 + BLOCK_HEADER_BYTES];
             headers[..4].copy_from_slice(&MAGIC);
             headers[4] = DESCRIPTOR;
@@ -276,14 +370,8 @@ impl Dictionary {
             frame.clear();
             frame.extend_from_slice(&headers);
             frame.extend_from_slice(content);
-            let mut end = Cursor::new(&mut *out);
-            end.set_position(start as u64);
-            self.charge
-                .meter
-                .time(calls, || {
-                    zstd.decompress_using_ddict(&mut end, frame, &self.tables)
-                })
-                .ok()
+            let expand = || zstd.decompress_using_ddict(&mut end, frame, &self.tables);
+            meter.time(calls, expand).ok()
         });
         if expanded == Some(plain_bytes) {
             return true;

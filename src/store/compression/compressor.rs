@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::codec::{BLOCK_HEADER_BYTES, Encoder, PLAIN_BYTES_MAX, ZstdBlock};
+use super::codec::{BLOCK_HEADER_BYTES, Dictionary, Encoder, STRING_BYTES_MAX, ZstdBlock};
 use super::schedule::Written;
 use larder_base::rules::lookup::RuleTable;
 
@@ -16,7 +16,7 @@ const GAIN_SHARE: usize = 8;
 /// Failures in a row before values are skipped.
 const FAILURES_TOLERATED: u8 = 8;
 /// Classes of similar values: text or binary, for each power of two of the length.
-const CLASSES: usize = 2 * (PLAIN_BYTES_MAX.ilog2() as usize + 1);
+const CLASSES: usize = 2 * (STRING_BYTES_MAX.ilog2() as usize + 1);
 /// Bytes in the middle of a value that show whether it is binary, and how many of them must not be
 /// ASCII.
 const PROBED_BYTES: usize = 32;
@@ -165,6 +165,13 @@ impl Compressor {
         self.setting.encoder.as_deref()
     }
 
+    /// Whether this is the current dictionary.
+    #[inline]
+    pub(crate) fn uses(&self, dictionary: &Arc<Dictionary>) -> bool {
+        self.encoder()
+            .is_some_and(|encoder| Arc::ptr_eq(&encoder.dictionary, dictionary))
+    }
+
     /// Whether new values are compressed.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
@@ -200,7 +207,7 @@ impl Compressor {
 
     #[inline]
     fn allows(&self, key: &[u8], length: usize, is_raw: bool) -> bool {
-        !is_raw && length <= PLAIN_BYTES_MAX && !self.is_exempt(key)
+        !is_raw && length <= STRING_BYTES_MAX && !self.is_exempt(key)
     }
 
     /// Whether a key has the rule `COMPRESS no`.

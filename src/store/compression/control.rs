@@ -14,7 +14,7 @@ use super::shared::SharedState;
 use super::status::{CompressionStats, Estimate, Mode, State};
 use super::sweep::{Sweeper, TURNOVER_SHARE};
 use super::training::{self, VALUES_MIN};
-use super::values::{DICTIONARIES_MAX, Totals};
+use super::values::Totals;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, PendingWork};
 use crate::shard::Shard;
 use larder_base::clock::thread_cpu_ns;
@@ -25,7 +25,7 @@ use larder_base::text::human_memory;
 const USED_BYTES_MIN: u64 = 1 << 20;
 /// The part of the values' memory that a new dictionary must save, because its sweep takes as long
 /// as their writes.
-const GAIN_MIN: f64 = 0.05;
+pub(super) const GAIN_MIN: f64 = 0.05;
 /// With this gain, a write must sweep only a few times its own size to make room, so even a full
 /// cache stops to evict.
 const LARGE_GAIN: f64 = 0.25;
@@ -95,6 +95,7 @@ impl Keyspace {
     pub fn forget_dictionaries(&self) {
         let mut state = self.compression.state.lock();
         if state.mode != Mode::Always {
+            state.flushed = self.dictionary_name().or(state.flushed);
             self.compression.reset(&mut state);
         }
     }
@@ -113,8 +114,10 @@ impl Keyspace {
         }
         let mut state = compression.state.lock();
         state.now_ms = now_ms;
-        let is_test = state.mode == Mode::Always;
+        state.steady_ticks = state.steady_ticks.saturating_sub(1);
+        let is_test = state.mode == Mode::Always && state.steady_ticks == 0;
         drop(state);
+
         self.follow_need();
         if is_test {
             self.change_test_dictionary();
@@ -207,20 +210,32 @@ impl Keyspace {
 
     /// Starts the thread that trains, unless it runs. Returns false if it cannot start.
     fn start_training(self: &Arc<Self>) -> bool {
+        let trainings = self.compression.state.lock().trainings;
+        self.start_trainer(move |keyspace| {
+            // The thread of an import may have trained in between.
+            if keyspace.compression.state.lock().trainings == trainings {
+                keyspace.train();
+            }
+        })
+    }
+
+    /// Starts the thread that trains with some work, for which it takes the turn. Does nothing if
+    /// that thread runs. Returns false if it cannot start.
+    pub(super) fn start_trainer(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) + Send + 'static,
+    ) -> bool {
         if self.compression.has_trainer.swap(true, Ordering::AcqRel) {
             return true;
         }
+
         let guard = TrainerGuard(Arc::clone(self));
-        let trainings = self.compression.state.lock().trainings;
         let spawned = std::thread::Builder::new()
             .name("larder-train".into())
             .spawn(move || {
                 let keyspace = &guard.0;
                 let _turn = keyspace.compression.turn.lock();
-                // The thread of an import may have trained in between.
-                if keyspace.compression.state.lock().trainings == trainings {
-                    keyspace.train();
-                }
+                work(keyspace);
             });
         if let Err(error) = &spawned {
             self.compression.state.lock().abandon_training(error);
@@ -306,6 +321,7 @@ impl Keyspace {
     /// before a busy shard has it.
     pub(super) fn adopt(&self, state: &mut SharedState, encoder: Encoder) {
         state.is_tainted = false;
+        state.flushed = None;
         self.compression
             .change_setting(state, true, Some(Arc::new(encoder)));
         self.expect_sweeps(state);
@@ -341,12 +357,15 @@ impl Keyspace {
         present: Option<&Encoder>,
         seed: u64,
     ) -> Result<Option<Trained>, &'static str> {
-        let bytes = training_bytes(self.limit_bytes());
-        let sample = Sample::draw(self, bytes, SAMPLE_LOCK_WAIT, &mut Rng::seeded(seed));
-        if sample.training.len() < VALUES_MIN {
+        let sample = self.draw_sample(seed);
+        let content = if sample.training.len() >= VALUES_MIN {
+            training::train(&sample.training)?
+        } else if sample.has_long_strings() && present.is_none() {
+            // Long strings need no dictionary, but compression is on only with one.
+            Vec::new()
+        } else {
             return Ok(None);
-        }
-        let content = training::train(&sample.training)?;
+        };
         let encoder = Encoder::new(&content, 0, &Arc::default(), 0)
             .ok_or("the dictionary cannot be loaded")?;
         let gain = sample.gain(present, &encoder);
@@ -361,6 +380,12 @@ impl Keyspace {
             context_bytes,
             bytes,
         }))
+    }
+
+    /// Draws as many values as a training needs.
+    pub(super) fn draw_sample(&self, seed: u64) -> Sample {
+        let bytes = training_bytes(self.limit_bytes());
+        Sample::draw(self, bytes, SAMPLE_LOCK_WAIT, &mut Rng::seeded(seed))
     }
 
     /// Predicts the effect of a new dictionary from a sample, whatever the mode. It changes
@@ -402,17 +427,9 @@ impl Keyspace {
         let content = [&[0; 8], &values[..values.len().min(TEST_DICTIONARY_BYTES)]].concat();
         let mut state = self.compression.state.lock();
         // The mode may have changed since the tick, and no other one may have a dictionary with
-        // whole values. The next process needs numbers for those of its restart file, beside its
-        // own.
-        let has_numbers = state
-            .dictionaries
-            .iter()
-            .filter(|known| known.strong_count() > 0)
-            .count()
-            < DICTIONARIES_MAX / 2
-            || state.setting.encoder.is_none();
+        // whole values.
         if state.mode == Mode::Always
-            && has_numbers
+            && state.has_numbers_for_test()
             && let Some(encoder) = self.compression.load(&mut state, &content, 0)
         {
             self.adopt(&mut state, encoder);
@@ -513,17 +530,13 @@ impl Keyspace {
             _ if !shared.setting.is_active => State::Ready,
             _ => State::On,
         };
-        let dictionaries = shared
-            .dictionaries
-            .iter()
-            .filter(|dictionary| dictionary.strong_count() > 0);
         CompressionStats {
             state,
             values: shared.totals.values,
             plain_bytes: shared.totals.plain_bytes,
             stored_bytes: shared.totals.stored_bytes,
             lacking_bytes: shared.lacking_bytes as u64,
-            dictionaries: dictionaries.count() as u64,
+            dictionaries: shared.dictionary_count() as u64,
             dictionary_bytes: compression.meter.dictionary_bytes.load(Ordering::Relaxed),
             trainings: shared.trainings,
             failed_trainings: shared.failed_trainings,

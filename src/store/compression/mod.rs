@@ -2,14 +2,13 @@
 //! its own values.
 //!
 //! While the room is needed, a value is compressed when it is written. A read expands it without a
-//! change. Compressed values never leave the node: replies, RDB files, records and digests have
-//! plain bytes, and only its own restart file has the stored ones. So no compressed data from a
-//! client or a peer reaches the decoder.
+//! change. Replies, RDB files and digests have plain bytes. Only the restart file, and the records
+//! for a node with the same dictionary, have the stored ones. So no compressed data from a client
+//! reaches the decoder.
 //!
 //! One dictionary is current. When it is replaced, a *sweep* converts the older values, and each
 //! old dictionary is freed with its last compressed value. The sweep goes before eviction, and a
-//! cache that becomes full waits for a needed training. So all that fitted into one node also fits
-//! into another, if its dictionary is as good.
+//! cache that becomes full waits for a needed training.
 //!
 //! ```text
 //! codec       dictionaries, and the calls of Zstandard
@@ -21,7 +20,7 @@
 //! control     trains in a thread, and brings new dictionaries to the shards
 //! room        decides when the room is needed, and sweeps in place of eviction
 //! obstacles   estimates the memory that does not shrink, by its reason
-//! snapshot    carries dictionaries and compressed values over a restart
+//! exchange    carries dictionaries over a restart, and to the other nodes of a cluster
 //! values      the format of a compressed entry, and the compressed values of one database
 //! hot_values  each thread's cache of the values that it reads often
 //! compressor  decides for each write of one database whether to compress it
@@ -31,13 +30,13 @@
 pub(crate) mod codec;
 pub(crate) mod compressor;
 pub(crate) mod control;
+pub mod exchange;
 mod hot_values;
 pub mod obstacles;
 mod room;
 mod sample;
 mod schedule;
 pub(crate) mod shared;
-pub mod snapshot;
 mod status;
 pub(crate) mod sweep;
 #[cfg(test)]
@@ -45,6 +44,7 @@ mod tests;
 mod training;
 pub(crate) mod values;
 
+pub use self::codec::{Dictionary, DictionaryName, STRING_BYTES_MAX};
 pub use self::status::{CompressionStats, Estimate, Mode, State};
 pub use self::training::train_and_check;
 pub use self::values::{CompressedValue, DetachedValue};

@@ -1,6 +1,6 @@
 //! Estimates from a sample which part of the memory does not shrink, and why.
 
-use super::codec::PLAIN_BYTES_MAX;
+use super::codec::STRING_BYTES_MAX;
 use super::compressor::PLAIN_BYTES_MIN;
 use super::sweep::plain_bytes;
 use crate::db::Db;
@@ -49,7 +49,7 @@ impl Obstacles {
         } else if table.compressed(handle).is_none() {
             match plain_bytes(table, handle, &mut Vec::new()) {
                 Some(plain) if plain.len() < PLAIN_BYTES_MIN => {}
-                Some(plain) if plain.len() <= PLAIN_BYTES_MAX => {
+                Some(plain) if plain.len() <= STRING_BYTES_MAX => {
                     if looks_random(plain) {
                         self.random_bytes += bytes;
                     }

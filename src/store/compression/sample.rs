@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use super::codec::{BLOCK_HEADER_BYTES, Encoder};
+use super::codec::{BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, Encoder};
 use super::compressor::is_worthwhile;
 use super::sweep::plain_bytes;
 use super::training::Values;
@@ -20,6 +20,9 @@ const TRAINING_BYTES_MIN: usize = TRAINING_BYTES / 2;
 const TRAINING_SHARE: u64 = 32;
 /// Longest part of one value in the sample. A dictionary helps most at the start of a value.
 const VALUE_BYTES_MAX: usize = 16 * 1024;
+/// Pieces of long strings that a sample keeps, and their length. They show the ratio of all.
+const LONG_PIECES_MAX: usize = 8;
+const LONG_PIECE_BYTES: usize = 64 * 1024;
 /// One value in this many is kept from the training, to test its result.
 const TESTED_PERIOD: usize = 5;
 /// Entries that are drawn under one hold of a lock, unless they have this many bytes before.
@@ -38,6 +41,11 @@ pub(super) struct Sample {
     tested: Values,
     /// The whole length of each tested value.
     tested_lengths: Vec<usize>,
+    /// Long strings use no dictionary, so they are neither trained on nor tested. These are pieces
+    /// of the plain ones, their whole length, and the stored bytes of the compressed ones.
+    long_pieces: Values,
+    long_plain_bytes: usize,
+    long_compressed_bytes: usize,
     /// The database and the hash of each key. A value that came up four times would look like a
     /// common one.
     keys: HashSet<(usize, u64)>,
@@ -124,6 +132,16 @@ impl Sample {
                 continue;
             };
             self.draws += 1;
+            if let Some(string) = table.compressed(handle)
+                && string.plain_bytes() > BLOCK_BYTES_MAX
+            {
+                self.drawn_bytes += string.content().len() as u64;
+                if self.keys.insert((number, table.key_hash(handle).hash)) {
+                    self.long_compressed_bytes += string.content().len();
+                }
+                continue;
+            }
+
             let mut buffer = Vec::new();
             let Some(plain) = plain_bytes(table, handle, &mut buffer) else {
                 bytes += buffer.len();
@@ -145,13 +163,27 @@ impl Sample {
     }
 
     fn add(&mut self, value: &[u8]) {
+        if value.len() > BLOCK_BYTES_MAX {
+            self.long_plain_bytes += value.len();
+            if self.long_pieces.len() < LONG_PIECES_MAX {
+                self.long_pieces
+                    .push(&value[value.len() / 2..][..LONG_PIECE_BYTES]);
+            }
+            return;
+        }
+
         let start = &value[..value.len().min(VALUE_BYTES_MAX)];
-        if self.keys.len().is_multiple_of(TESTED_PERIOD) {
+        if (self.training.len() + self.tested.len() + 1).is_multiple_of(TESTED_PERIOD) {
             self.tested.push(start);
             self.tested_lengths.push(value.len());
         } else {
             self.training.push(start);
         }
+    }
+
+    /// Whether some of the values are long strings that are still plain.
+    pub(super) fn has_long_strings(&self) -> bool {
+        self.long_plain_bytes > 0
     }
 
     /// The estimated bytes of all values in the store that may be compressed, as they are stored
@@ -163,12 +195,13 @@ impl Sample {
     /// The part of [`Self::value_bytes`] that `new` would save, if it replaced `present`. It is
     /// negative for a loss.
     pub(super) fn gain(&self, present: Option<&Encoder>, new: &Encoder) -> f64 {
-        1.0 - self.tested_bytes(Some(new)) / self.tested_bytes(present).max(1.0)
+        let present_bytes = self.tested_bytes(present);
+        (present_bytes - self.tested_bytes(Some(new))) / present_bytes.max(1.0)
     }
 
     /// The bytes that the tested values would take with a dictionary, or without one.
     fn tested_bytes(&self, encoder: Option<&Encoder>) -> f64 {
-        let mut sum = 0.0;
+        let mut sum = self.long_bytes(encoder) / TESTED_PERIOD as f64;
         for (start, &length) in self.tested.iter().zip(&self.tested_lengths) {
             let block = encoder.and_then(|encoder| encoder.compress(start));
             let compressed_bytes = block.map(|block| BLOCK_HEADER_BYTES + block.content().len());
@@ -178,5 +211,20 @@ impl Sample {
             sum += bytes as f64 * length as f64 / start.len() as f64;
         }
         sum
+    }
+
+    /// The bytes that all long strings of the sample would take with compression, or without it.
+    fn long_bytes(&self, encoder: Option<&Encoder>) -> f64 {
+        let mut pieces_bytes = 0;
+        for piece in self.long_pieces.iter() {
+            let block = encoder.and_then(|encoder| encoder.compress_long(piece));
+            pieces_bytes += block
+                .map(|block| block.content().len())
+                .filter(|&bytes| is_worthwhile(bytes, piece.len()))
+                .unwrap_or(piece.len());
+        }
+
+        let share = pieces_bytes as f64 / self.long_pieces.bytes().len().max(1) as f64;
+        share * self.long_plain_bytes as f64 + self.long_compressed_bytes as f64
     }
 }

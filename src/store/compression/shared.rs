@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use tracing::warn;
 
-use super::codec::{Dictionary, Encoder, Meter};
+use super::codec::{Dictionary, DictionaryName, Encoder, Meter};
 use super::compressor::Setting;
 use super::schedule::{Outcome, Schedule};
 use super::status::Mode;
@@ -23,6 +23,8 @@ use larder_base::rules::lookup::RuleSet;
 pub(crate) struct Compression {
     /// That of the state's setting.
     pub(super) version: AtomicU64,
+    /// The name of the current dictionary; 0 for none.
+    pub(super) name: AtomicU64,
     /// The shards whose sweep has work. All enter with a new dictionary, and each leaves only under
     /// its lock.
     pub(super) sweeping: AtomicShardSet,
@@ -62,6 +64,11 @@ pub(super) struct SharedState {
     pub(super) rules_checksum: u64,
     /// The same for the dictionary of a restart file, during its load.
     pub(super) restored_checksum: Option<u64>,
+    /// The dictionary that a flush has dropped, until there is another one. It has pieces of the
+    /// flushed values, so it must not come back from a node that is flushed a little later.
+    pub(super) flushed: Option<DictionaryName>,
+    /// In [`Mode::Always`], the ticks for which the dictionary stays.
+    pub(super) steady_ticks: u32,
     /// The compressed values of all shards.
     pub(super) totals: Totals,
     /// See [`CompressionStats::lacking_bytes`](super::CompressionStats::lacking_bytes).
@@ -75,6 +82,20 @@ pub(super) struct SharedState {
 }
 
 impl SharedState {
+    /// The number of dictionaries that exist.
+    pub(super) fn dictionary_count(&self) -> usize {
+        let dictionaries = self.dictionaries.iter();
+        dictionaries
+            .filter(|known| known.strong_count() > 0)
+            .count()
+    }
+
+    /// Whether [`Mode::Always`] may change its dictionary. The next process needs numbers for those
+    /// of its restart file, beside its own.
+    pub(super) fn has_numbers_for_test(&self) -> bool {
+        self.dictionary_count() < DICTIONARIES_MAX / 2 || self.setting.encoder.is_none()
+    }
+
     /// Asks for another dictionary, because the present one and its sample may have pieces of
     /// exempt values.
     pub(super) fn taint(&mut self) {
@@ -157,6 +178,10 @@ impl Compression {
         let is_on_demand = state.mode == Mode::Auto;
         let is_active = !is_on_demand || state.needed_since_ms.is_some();
         self.is_dormant.store(!is_active, Ordering::Relaxed);
+        let name = encoder.as_ref().map(|encoder| encoder.dictionary.name);
+        self.name
+            .store(name.map_or(0, |name| name.0.get()), Ordering::Relaxed);
+
         state.setting = Setting {
             version,
             is_watching,
@@ -185,6 +210,13 @@ impl Compression {
         content: &[u8],
         context_bytes: usize,
     ) -> Option<Encoder> {
+        // An older dictionary may come back from another node, and a name must stand for only one.
+        let name = DictionaryName::of(content);
+        let mut known = state.dictionaries.iter().filter_map(Weak::upgrade);
+        if let Some(dictionary) = known.find(|dictionary| dictionary.name == name) {
+            return Encoder::for_dictionary(dictionary, context_bytes);
+        }
+
         let number = state
             .dictionaries
             .iter()

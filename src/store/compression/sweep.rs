@@ -13,7 +13,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::codec::PLAIN_BYTES_MAX;
+use super::codec::BLOCK_BYTES_MAX;
 use super::compressor::{SweepCursor, SweepScope, Unswept};
 use crate::db::Db;
 use crate::db::compress::NewCompressedValue;
@@ -45,7 +45,7 @@ pub(super) fn plain_bytes<'a>(
         return compressed.expand_into(buffer).then_some(buffer);
     }
     match table.collection(handle) {
-        Some(ValueRef::Hash(hash)) => hash.flatten(PLAIN_BYTES_MAX, buffer).then_some(buffer),
+        Some(ValueRef::Hash(hash)) => hash.flatten(BLOCK_BYTES_MAX, buffer).then_some(buffer),
         _ => table.string(handle)?.plain_in(buffer),
     }
 }
@@ -126,7 +126,7 @@ impl<'a> Sweeper<'a> {
 
     #[inline(never)]
     fn pay(&mut self) {
-        let owed_bytes = std::mem::take(&mut self.db.compressor.owed_bytes).min(PLAIN_BYTES_MAX);
+        let owed_bytes = std::mem::take(&mut self.db.compressor.owed_bytes).min(BLOCK_BYTES_MAX);
         let mut bytes = 0;
         // Only maintenance knows whether there is room to grow.
         while bytes < owed_bytes * PACE && self.slice_counting(false, &mut bytes) {}
@@ -228,7 +228,7 @@ impl<'a> Sweeper<'a> {
                 if is_in_use || is_edited && cursor.scope == SweepScope::IdleHashes {
                     if hash.may_flatten() {
                         self.db.compressor.unswept.edited_bytes +=
-                            table.footprint(handle).min(PLAIN_BYTES_MAX);
+                            table.footprint(handle).min(BLOCK_BYTES_MAX);
                     }
                     entry::clear_raw(self.db.table.arena.cell_mut(handle));
                     return 0;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use ahash::RandomState;
 use zstd_safe::zstd_sys::{self, ZDICT_fastCover_params_t, ZDICT_params_t};
 
-use super::codec::{Encoder, LEVEL, PLAIN_BYTES_MAX};
+use super::codec::{BLOCK_BYTES_MAX, Encoder, LEVEL};
 
 /// A quarter of this size loses up to 8 %, and twice the size gains as much.
 pub(super) const DICTIONARY_BYTES: usize = 64 * 1024;
@@ -253,7 +253,7 @@ fn keep_shared_stretches(content: &mut [u8], values: &Values) {
 /// A value has changed.
 pub fn train_and_check(values: &[&[u8]]) {
     let mut sample = Values::default();
-    for value in values.iter().filter(|value| value.len() <= PLAIN_BYTES_MAX) {
+    for value in values.iter().filter(|value| value.len() <= BLOCK_BYTES_MAX) {
         sample.push(value);
     }
     let Ok(content) = train(&sample) else { return };

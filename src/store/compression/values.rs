@@ -1,15 +1,21 @@
 //! The payload of a compressed entry, and the compressed values of one database in one shard.
 //!
 //! ```text
-//! 0–2  little-endian: plain length (17 bits) · number of the dictionary (3 bits) · is an object (1 bit) · is a hash (1 bit)
-//! 3–   the content of the Zstandard block, or the number of the object that has it
+//! 0–2  little-endian: plain length (17 bits) · number of the dictionary (3 bits) · is an object (1 bit) · is a hash (1 bit) · is long (1 bit)
+//! 3    only for a long string: the higher bits of its length
+//! then the compressed content, or the number of the object that has it
 //! ```
-//! The plain bytes are a string, or a hash in its flat form (`value/hash/flat.rs`).
+//! The plain bytes are a string, or a hash in its flat form (`value/hash/flat.rs`). A restart file
+//! and the records for other nodes have the same payload, always with its content.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::codec::{BLOCK_HEADER_BYTES, Dictionary, PLAIN_BYTES_MAX};
+use smallvec::SmallVec;
+
+use super::codec::{
+    BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, Dictionary, HEAD_BYTES_MAX, STRING_BYTES_MAX,
+};
 use crate::attributes::ATTRIBUTES_BYTES_MAX;
 use crate::entry::{HEADER_BYTES, INLINE_KEY_MAX};
 use crate::memory::arena::CELL_BYTES_MAX;
@@ -21,6 +27,7 @@ const LENGTH_BITS: u32 = 17;
 const DICTIONARY_BITS: u32 = 3;
 const IS_OBJECT: u32 = 1 << (LENGTH_BITS + DICTIONARY_BITS);
 const IS_HASH: u32 = IS_OBJECT << 1;
+const IS_LONG: u32 = IS_HASH << 1;
 /// A value counts as at least its plain length divided by this. That bounds the size of a snapshot,
 /// and of a copy for a replica.
 pub(crate) const RATIO_MAX: usize = 64;
@@ -31,7 +38,8 @@ pub(super) const DICTIONARIES_MAX: usize = 1 << DICTIONARY_BITS;
 pub(crate) const INLINE_CONTENT_MAX: usize =
     CELL_BYTES_MAX - HEADER_BYTES - INLINE_KEY_MAX - ATTRIBUTES_BYTES_MAX - 2 * size_of::<u64>();
 
-const _: () = assert!(PLAIN_BYTES_MAX < 1 << LENGTH_BITS);
+const _: () = assert!(BLOCK_BYTES_MAX + 1 == 1 << LENGTH_BITS);
+const _: () = assert!(STRING_BYTES_MAX >> LENGTH_BITS <= u8::MAX as usize);
 
 /// The first bytes of a payload.
 #[derive(Clone, Copy, Debug)]
@@ -43,28 +51,44 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    pub(crate) fn encode(self) -> [u8; BLOCK_HEADER_BYTES] {
-        let object = if self.is_object { IS_OBJECT } else { 0 };
-        let hash = if self.is_hash { IS_HASH } else { 0 };
-        let bits =
-            self.plain_bytes as u32 | u32::from(self.dictionary) << LENGTH_BITS | object | hash;
-        let [head @ .., _] = bits.to_le_bytes();
-        head
+    #[inline]
+    pub(crate) fn encode(self) -> SmallVec<[u8; HEAD_BYTES_MAX]> {
+        let is_long = self.plain_bytes > BLOCK_BYTES_MAX;
+        let flag = |is_set: bool, bit: u32| if is_set { bit } else { 0 };
+        let bits = (self.plain_bytes & BLOCK_BYTES_MAX) as u32
+            | u32::from(self.dictionary) << LENGTH_BITS
+            | flag(self.is_object, IS_OBJECT)
+            | flag(self.is_hash, IS_HASH)
+            | flag(is_long, IS_LONG);
+
+        let mut head = bits.to_le_bytes();
+        head[BLOCK_HEADER_BYTES] = (self.plain_bytes >> LENGTH_BITS) as u8;
+        SmallVec::from_buf_and_len(head, BLOCK_HEADER_BYTES + usize::from(is_long))
     }
 
-    /// Returns the head of a payload, and the rest.
+    /// Returns the head of an entry's payload, and the rest.
     #[inline]
     pub(crate) fn decode(payload: &[u8]) -> (Self, &[u8]) {
-        let (&[low, middle, high], rest) =
-            payload.split_first_chunk().expect("a payload has a head");
+        Self::split_off(payload).expect("a payload has a head")
+    }
+
+    /// As [`Self::decode`], for bytes from outside. `None` if they are too short.
+    #[inline]
+    pub(super) fn split_off(payload: &[u8]) -> Option<(Self, &[u8])> {
+        let (&[low, middle, high], mut rest) = payload.split_first_chunk()?;
         let bits = u32::from_le_bytes([low, middle, high, 0]);
+        let mut plain_bytes = bits as usize & BLOCK_BYTES_MAX;
+        if bits & IS_LONG != 0 {
+            plain_bytes |= usize::from(*rest.split_off_first()?) << LENGTH_BITS;
+        }
+
         let head = Self {
-            plain_bytes: (bits % (1 << LENGTH_BITS)) as usize,
+            plain_bytes,
             dictionary: (bits >> LENGTH_BITS) as u8 % DICTIONARIES_MAX as u8,
             is_object: bits & IS_OBJECT != 0,
             is_hash: bits & IS_HASH != 0,
         };
-        (head, rest)
+        Some((head, rest))
     }
 }
 
@@ -96,7 +120,7 @@ impl<'a> CompressedValue<'a> {
     }
 
     #[inline]
-    pub(super) fn dictionary(self) -> &'a Arc<Dictionary> {
+    pub(crate) fn dictionary(self) -> &'a Arc<Dictionary> {
         self.compressed_values.dictionaries[usize::from(self.dictionary)]
             .as_ref()
             .expect("a database keeps the dictionary of each value")
@@ -148,7 +172,7 @@ impl<'a> CompressedValue<'a> {
         value
     }
 
-    /// The head that it has in a restart file.
+    /// The head that it has outside of an entry.
     pub(crate) fn head(self) -> Head {
         Head {
             plain_bytes: self.plain_bytes(),
@@ -173,7 +197,7 @@ impl<'a> CompressedValue<'a> {
     }
 }
 
-/// A compressed value outside of an entry, as a restart file has it.
+/// A compressed value outside of an entry: in a restart file, or from another node.
 #[derive(Debug)]
 pub struct DetachedValue<'a> {
     /// It has the number of the dictionary in this process.
@@ -182,7 +206,31 @@ pub struct DetachedValue<'a> {
     pub(crate) dictionary: &'a Arc<Dictionary>,
 }
 
-impl DetachedValue<'_> {
+impl<'a> DetachedValue<'a> {
+    /// The value with this payload, whose head may have another number for the dictionary. `None`
+    /// if the head is invalid. The content is checked only when it is expanded.
+    pub(crate) fn parse(payload: &'a [u8], dictionary: &'a Arc<Dictionary>) -> Option<Self> {
+        let (head, content) = Head::split_off(payload)?;
+        let bytes_max = if head.is_hash {
+            BLOCK_BYTES_MAX
+        } else {
+            STRING_BYTES_MAX
+        };
+        let is_valid = !head.is_object
+            && head.plain_bytes <= bytes_max
+            && content.len() <= zstd_safe::compress_bound(head.plain_bytes);
+
+        let head = Head {
+            dictionary: dictionary.number,
+            ..head
+        };
+        is_valid.then_some(Self {
+            head,
+            content,
+            dictionary,
+        })
+    }
+
     /// The plain value; `None` if it is damaged.
     pub fn expand(&self) -> Option<Value> {
         let mut plain = Vec::new();
@@ -222,10 +270,11 @@ impl Totals {
     /// Those of one head with its content.
     #[inline]
     pub(crate) fn of(payload: &[u8]) -> Self {
+        let (head, content) = Head::decode(payload);
         Self {
             values: 1,
-            plain_bytes: Head::decode(payload).0.plain_bytes as u64,
-            stored_bytes: payload.len() as u64,
+            plain_bytes: head.plain_bytes as u64,
+            stored_bytes: (BLOCK_HEADER_BYTES + content.len()) as u64,
         }
     }
 

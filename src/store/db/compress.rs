@@ -9,7 +9,7 @@ use super::collections::SCRATCH_MAX_BYTES;
 use super::put::{Write, stored_key};
 use super::{Db, Found};
 use crate::attributes::AttributesBuf;
-use crate::compression::codec::{PLAIN_BYTES_MAX, ZstdBlock};
+use crate::compression::codec::{BLOCK_BYTES_MAX, ZstdBlock};
 use crate::compression::compressor::PLAIN_BYTES_MIN;
 use crate::compression::values::{
     DetachedValue, Head, INLINE_CONTENT_MAX, RATIO_MAX, Share, Totals,
@@ -68,7 +68,7 @@ impl Db {
         write: Write,
     ) -> Option<Result<(), ArenaFull>> {
         let mut flat = std::mem::take(&mut self.scratch);
-        let block = if hash.flatten(PLAIN_BYTES_MAX, &mut flat) {
+        let block = if hash.flatten(BLOCK_BYTES_MAX, &mut flat) {
             self.compress_new(key, &flat, false)
         } else {
             None
@@ -154,7 +154,7 @@ impl Db {
             is_object: false,
             is_hash,
         };
-        let payload = block.with_header(head.encode());
+        let payload = block.with_head(&head.encode());
         let share = self
             .table
             .compressed_values
@@ -168,8 +168,8 @@ impl Db {
         )
     }
 
-    /// Stores a compressed value of a restart file as it is.
-    pub(super) fn put_restored(
+    /// Stores a compressed value of a restart file or of another node as it is.
+    pub(super) fn put_detached(
         &mut self,
         key: &Key<'_>,
         found: Option<Found>,

@@ -276,8 +276,7 @@ impl Db {
         self.mean_entry_bytes() * self.stored_slot_entries(slot)
     }
 
-    /// As [`Db::slot_bytes`], if no value were compressed. Copies and checksums have so much to
-    /// read.
+    /// As [`Db::slot_bytes`], if no value were compressed. A checksum has so much to read.
     pub fn plain_slot_bytes(&self, slot: LocalSlot) -> usize {
         (self.plain_bytes() - self.reusable_bytes()) / self.table.index.entries().max(1)
             * self.table.index.slot_len(slot)

@@ -9,7 +9,7 @@ use super::collections::{PACKED_INLINE_MAX, SCRATCH_MAX_BYTES};
 use super::{Db, ExpiryUpdate, Found, NewString};
 use crate::attributes::{Attributes, AttributesBuf};
 use crate::compression::DetachedValue;
-use crate::compression::codec::PLAIN_BYTES_MAX;
+use crate::compression::codec::BLOCK_BYTES_MAX;
 use crate::entry::{self, AccessStats, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata, Queue};
 use crate::expiry::hash_fields::next_field_expiry_ms;
 use crate::key::Key;
@@ -62,7 +62,7 @@ pub enum NewValue<'a> {
     String(Cow<'a, [u8]>),
     /// A value of any type, which the store takes over unless it fits into the entry.
     Decoded(Value),
-    /// A value that was compressed before a restart.
+    /// A value that was compressed before a restart, or by another node.
     Compressed(DetachedValue<'a>),
 }
 
@@ -131,7 +131,7 @@ impl Db {
                 }
             }
             NewValue::Decoded(value) => self.put_collection(key, found, value, metadata, write),
-            NewValue::Compressed(value) => self.put_restored(key, found, &value, metadata, write),
+            NewValue::Compressed(value) => self.put_detached(key, found, &value, metadata, write),
         }
     }
 
@@ -420,7 +420,7 @@ impl Db {
             ..metadata
         };
         if let Value::Hash(hash) = &value
-            && self.compressor.concerns(PLAIN_BYTES_MAX)
+            && self.compressor.concerns(BLOCK_BYTES_MAX)
         {
             if metadata.raw {
                 let before = found.map_or(0, |found| self.table.footprint(found.handle));

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use super::{Db, Found, StoredString};
 use crate::attributes::{Attributes, Freshness};
-use crate::compression::codec::PLAIN_BYTES_MAX;
+use crate::compression::codec::BLOCK_BYTES_MAX;
 use crate::compression::values::CompressedValues;
 use crate::entry::{self, EntryContent, EntryKind, Metadata, Queue};
 use crate::eviction::clock::AccessClock;
@@ -288,7 +288,7 @@ impl Db {
             (Some(compressed), ..) => compressed.plain_bytes(),
             (_, Some(string), _) => string.len(),
             (.., Some(ValueRef::Hash(hash)))
-                if self.compressor.is_on() && hash.flatten(PLAIN_BYTES_MAX, &mut flat) =>
+                if self.compressor.is_on() && hash.flatten(BLOCK_BYTES_MAX, &mut flat) =>
             {
                 flat.len()
             }

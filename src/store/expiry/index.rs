@@ -148,16 +148,19 @@ impl ExpiryIndex {
             self.set_bytes += set.push(handle);
             return;
         }
-        let mut sorted: Vec<Bound> = set.iter().map(|other| (expiry_of(other), other)).collect();
-        sorted.push(key);
-        sorted.sort_unstable();
+
+        let mut entries: Vec<Bound> = set.iter().map(|other| (expiry_of(other), other)).collect();
+        entries.push(key);
         if bound == self.last {
             // The entry that raised `latest_ms` may be gone.
-            self.latest_ms = sorted[sorted.len() - 1].0;
+            self.latest_ms = entries.iter().max().map_or(0, |last| last.0);
         }
-        let upper = sorted[sorted.len() / 2];
-        let handles: Vec<Handle> = sorted.iter().map(|&(_, handle)| handle).collect();
-        let (low, high) = handles.split_at(handles.len() / 2);
+
+        // The sets are unsorted, so the median is enough.
+        let middle = entries.len() / 2;
+        let upper = *entries.select_nth_unstable(middle).1;
+        let handles: Vec<Handle> = entries.iter().map(|&(_, handle)| handle).collect();
+        let (low, high) = handles.split_at(middle);
         self.set_bytes -= set.heap_bytes();
         *set = HandleSet::from_slice(low);
         self.set_bytes += set.heap_bytes();

@@ -9,7 +9,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::entry::{self, EntryKind, INLINE_KEY_MAX};
+use crate::entry::{self, INLINE_KEY_MAX};
 use crate::key::Key;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
@@ -57,6 +57,13 @@ impl LogWriter<'_> {
         }
         let was_empty = self.log.is_open_changeset_empty();
         let bytes_before = self.log.bytes();
+        if self.log.dictionary.is_none()
+            && let Some(handle) = change.entry
+            && let Some(value) = self.encoder.table.compressed(handle)
+        {
+            self.log.dictionary = Some(Arc::clone(value.dictionary()));
+        }
+
         // A long key could exceed a record, and only a listed key can be split into several.
         let is_recorded = change.key.len() <= INLINE_KEY_MAX && self.record_change(change);
         self.log
@@ -145,16 +152,11 @@ impl LogWriter<'_> {
     /// Whether an entry is encoded whenever it changes.
     fn is_short(&self, slot: LocalSlot, handle: Handle) -> bool {
         let is_hot = || self.log.last_change(slot) == Some(self.log.open_changeset);
-        let cell = self.encoder.table.arena.cell(handle);
-        let length = match entry::kind(cell) {
-            EntryKind::Inline | EntryKind::Packed => entry::size(cell),
-            EntryKind::Compressed => {
-                let Some(string) = self.encoder.table.string(handle) else {
-                    return false;
-                };
-                entry::key(cell).len() + string.len()
-            }
-            EntryKind::Object => return false,
+        let Some(length) = self
+            .encoder
+            .verbatim_bytes(handle, self.log.dictionary_name())
+        else {
+            return false;
         };
         length <= HOT_RECORDED_BYTES_MAX || length <= RECORDED_BYTES_MAX && !is_hot()
     }
@@ -187,7 +189,7 @@ impl LogWriter<'_> {
             return;
         };
         put_frame(slot, &mut self.log.records, |out| {
-            _ = self.encoder.encode_short(handle, meta, out)
+            self.encoder.encode_verbatim(handle, meta, out)
         });
     }
 
@@ -323,6 +325,8 @@ impl LogWriter<'_> {
     /// Encodes the changed elements of a listed key, or its whole entry, or its absence.
     fn record_listed(&mut self, key: &Key<'_>) {
         let mut out = SendBuffer::default();
+        out.dictionary = self.log.dictionary_name();
+
         let tracker = self
             .encoder
             .with_object(key, 0, |value| value.tracker(Tracker::Log))

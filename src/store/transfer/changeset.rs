@@ -8,13 +8,19 @@
 //! Numbers are little-endian. The records are those of [`crate::transfer::record`]. A long entry is
 //! split into records only when a [`ChangesetReader`] reaches it, so a long string is never copied
 //! as a whole.
+//!
+//! A changeset has compressed values as their stored bytes. For a replica with another dictionary,
+//! the reader expands them.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::compression::{DetachedValue, Dictionary, DictionaryName};
+use crate::key::ShardMap;
 use crate::local_slot::LocalSlot;
-use crate::transfer::send_buffer::SharedEntry;
+use crate::transfer::record::{BodyKind, Record};
+use crate::transfer::send_buffer::{SendBuffer, SharedEntry};
 
 /// Slot and length before each frame.
 const HEAD_BYTES: usize = 6;
@@ -26,6 +32,8 @@ pub struct Changeset {
     pub number: u64,
     /// Changes of all replicated slots, in order.
     pub(super) segments: Vec<Segment>,
+    /// The dictionary of all its records with stored bytes.
+    pub(super) dictionary: Option<Arc<Dictionary>>,
     /// Whether the state after this changeset is one that clients could see. Otherwise replicas
     /// apply it together with the next one.
     pub ends_batch: bool,
@@ -75,6 +83,7 @@ impl Changeset {
         };
         Self {
             segments: self.segments.iter().filter_map(filter).collect(),
+            dictionary: self.dictionary.clone(),
             ..*self
         }
     }
@@ -87,18 +96,77 @@ pub struct ChangesetReader {
     segment: usize,
     /// Bytes of the segment that were read.
     offset: usize,
-    /// The last record of a long entry.
+    /// The last record of a long or an expanded entry.
     record: Vec<u8>,
+    /// Exists if the replica lacks the changeset's dictionary.
+    expander: Option<Box<Expander>>,
+}
+
+/// Replaces the stored bytes of compressed values with their plain ones.
+#[derive(Debug)]
+struct Expander {
+    dictionary: Arc<Dictionary>,
+    shard_map: ShardMap,
+    /// The unread records of the last expanded entry. A long string has several.
+    records: SendBuffer,
+}
+
+impl Expander {
+    /// Expands a record, unless it is plain or its records are being read. Returns whether
+    /// `self.records` takes its place.
+    fn replaces(&mut self, record: &[u8]) -> bool {
+        if !self.records.is_empty() {
+            return true;
+        }
+        let Ok((
+            Record::Entry {
+                meta,
+                attributes,
+                key,
+                value,
+            },
+            _,
+        )) = Record::decode(record)
+        else {
+            return false;
+        };
+        if meta.body != BodyKind::Compressed {
+            return false;
+        }
+
+        let slot = self.shard_map.slot_of(key);
+        match DetachedValue::parse(value, &self.dictionary).and_then(|value| value.expand()) {
+            Some(value) => _ = self.records.push_value(key, slot, meta, attributes, &value),
+            // The compressed value is damaged.
+            None => self.records.push_absent(key, slot),
+        }
+        true
+    }
 }
 
 impl ChangesetReader {
-    /// Begins with the first change.
-    pub fn new(changeset: Arc<Changeset>) -> Self {
+    /// Begins with the first change, for a replica that takes the stored bytes of `dictionary`.
+    /// `shard_map` is that of the changeset's database.
+    pub fn new(
+        changeset: Arc<Changeset>,
+        dictionary: Option<DictionaryName>,
+        shard_map: &ShardMap,
+    ) -> Self {
+        let own = changeset.dictionary.as_ref();
+        let expander = own.filter(|own| Some(own.name) != dictionary).map(|own| {
+            Box::new(Expander {
+                dictionary: Arc::clone(own),
+                shard_map: shard_map.clone(),
+                records: SendBuffer::default(),
+            })
+        });
+
         Self {
             changeset,
             segment: 0,
             offset: 0,
             record: Vec::new(),
+            expander,
         }
     }
 
@@ -124,16 +192,28 @@ impl ChangesetReader {
             match segment {
                 Segment::Frames(bytes) => {
                     let mut offset = self.offset;
-                    for (slot, record) in frames(&bytes[offset..]) {
-                        offset += HEAD_BYTES + record.len();
-                        if let Some(slot) = select(slot)
-                            && !put(slot, record)
-                        {
-                            has_room = false;
-                            next = (offset < bytes.len()).then_some(offset);
-                            break;
+                    while has_room && let Some((slot, record)) = frames(&bytes[offset..]).next() {
+                        let mut has_ended = true;
+                        if let Some(slot) = select(slot) {
+                            if let Some(expander) = &mut self.expander
+                                && expander.replaces(record)
+                            {
+                                self.record.clear();
+                                has_ended = !expander.records.fill(&mut self.record, 1);
+                                has_room = put(slot, &self.record);
+                            } else {
+                                has_room = put(slot, record);
+                            }
+                        } else if let Some(expander) = &mut self.expander {
+                            // The slot may have left the stream in the middle of an entry.
+                            expander.records = SendBuffer::default();
+                        }
+
+                        if has_ended {
+                            offset += HEAD_BYTES + record.len();
                         }
                     }
+                    next = (!has_room && offset < bytes.len()).then_some(offset);
                 }
                 Segment::LongEntry(slot, entry) => {
                     if let Some(slot) = select(*slot) {

@@ -10,6 +10,7 @@
 //! entry and element. That does not depend on the compression, so both nodes have the same.
 
 use crate::attributes::Freshness;
+use crate::compression::STRING_BYTES_MAX;
 use crate::db::Db;
 use crate::entry::{INLINE_KEY_MAX, Metadata};
 use crate::index::ScanPosition;
@@ -19,7 +20,7 @@ use crate::table::{EntryTable, ValueBuffer};
 use crate::value::ValueRef;
 use crate::value::digest::{ELEMENT_COST_BYTES, StepwiseDigest, content_bytes, of_bytes, of_value};
 
-/// Largest value whose content is read in one step: about 100 µs.
+/// Largest collection whose content is read in one step: about 100 µs.
 const CONTENT_BYTES_MAX: usize = 256 * 1024;
 const ELEMENTS_MAX: usize = 2048;
 /// Approximate entries of one step.
@@ -81,7 +82,12 @@ impl EntryDigest {
             ValueRef::Stream(stream) => (stream.entries().length() as usize, false),
         };
         let short_bytes = is_short.then(|| content_bytes(value, now_ms));
-        let read_bytes = short_bytes.filter(|bytes| *bytes <= CONTENT_BYTES_MAX);
+        // Each further step would expand a compressed string again.
+        let bytes_max = match value {
+            ValueRef::Str(_) => STRING_BYTES_MAX,
+            _ => CONTENT_BYTES_MAX,
+        };
+        let read_bytes = short_bytes.filter(|bytes| *bytes <= bytes_max);
         let has_content = read_bytes.is_some();
 
         let mut cost_bytes = key.len() + attributes.as_bytes().len() + read_bytes.unwrap_or(0);

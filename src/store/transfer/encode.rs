@@ -1,14 +1,15 @@
 //! Encoding of entries as records: whole, in parts, or by their changed elements.
 
 use crate::attributes::{Attributes, Freshness};
-use crate::compression::codec::PLAIN_BYTES_MAX;
-use crate::entry::{self, EntryKind, INLINE_KEY_MAX};
+use crate::compression::DictionaryName;
+use crate::compression::codec::HEAD_BYTES_MAX;
+use crate::entry::{self, EntryKind};
 use crate::eviction::state::EvictionState;
 use crate::index::ScanPosition;
 use crate::key::Key;
 use crate::memory::arena::Handle;
 use crate::table::EntryTable;
-use crate::transfer::record::{BodyKind, EntryMeta, PART_BYTES, Record};
+use crate::transfer::record::{BodyKind, EntryMeta, PART_BYTES};
 use crate::transfer::send_buffer::SendBuffer;
 use crate::value::Value;
 use crate::value::dirty_elements::{Tracker, TrackerId};
@@ -21,11 +22,6 @@ pub(crate) const ENTRIES_PER_STEP: usize = 256;
 pub(crate) const BYTES_PER_STEP: usize = 256 * 1024;
 /// Entries that are located together, so that their cache misses overlap.
 const ENTRIES_PER_SCAN: usize = 32;
-
-const _: () = assert!(
-    INLINE_KEY_MAX + PLAIN_BYTES_MAX <= PART_BYTES,
-    "a compressed string fits into one record"
-);
 
 /// Encodes the entries of a database, and tracks the changed elements of its collections. It
 /// changes no key.
@@ -105,63 +101,72 @@ impl EntryEncoder<'_> {
             return 0;
         };
         out.entries += 1;
-        let attributes = self.table.attributes(handle);
-        let mut expanded = None;
-        if let Some(compressed) = self.table.compressed(handle)
-            && (compressed.is_hash || key.len() > INLINE_KEY_MAX)
-        {
-            expanded = compressed.expand_value();
-            if expanded.is_none() {
+
+        if let Some(bytes) = self.verbatim_bytes(handle, out.dictionary) {
+            self.encode_verbatim(handle, meta, out.records_mut());
+            return bytes;
+        }
+
+        let compressed = self.table.compressed(handle);
+        let expanded = compressed.and_then(|value| value.expand_value());
+        let value = match compressed {
+            Some(_) => expanded.as_ref(),
+            None => self.table.object_value(handle),
+        };
+        match value {
+            Some(value) => out.push_value(key, slot, meta, self.table.attributes(handle), value),
+            // The compressed value is damaged.
+            None => {
                 out.push_absent(key, slot);
-                return 0;
+                0
             }
         }
-        let Some(value) = expanded
-            .as_ref()
-            .or_else(|| self.table.object_value(handle))
-        else {
-            return self.encode_short(handle, meta, out.records_mut());
-        };
-        let (body, value) = match (value, value.packed()) {
-            (Value::Str(value), _) => (BodyKind::String, value.clone()),
-            (_, Some((encoding, bytes))) => (BodyKind::Packed(encoding), bytes.to_vec().into()),
-            (value, None) => (BodyKind::Encoded, value.encode().into()),
-        };
-        let meta = EntryMeta { body, ..meta };
-        let bytes = value.len();
-        out.push_shared(key, slot, meta, attributes, value);
-        bytes
     }
 
-    /// Appends the record of a packed collection or a string with a short key and no plain object,
-    /// or its absence if the value is damaged. Returns the size of the value.
+    /// About the length of an entry's record, if that is a plain copy of its stored bytes. A
+    /// compressed value must have this dictionary, and fit into one record.
     #[inline]
-    pub(super) fn encode_short(&self, handle: Handle, meta: EntryMeta, out: &mut Vec<u8>) -> usize {
+    pub(super) fn verbatim_bytes(
+        &self,
+        handle: Handle,
+        dictionary: Option<DictionaryName>,
+    ) -> Option<usize> {
         let cell = self.table.arena.cell(handle);
-        let key = entry::key(cell);
-        let mut buffer = Vec::new();
-        let (body, value) = if entry::kind(cell) == EntryKind::Packed {
-            let (encoding, value) = entry::packed(cell);
-            (BodyKind::Packed(encoding), value)
-        } else if let Some(value) = self
-            .table
-            .string(handle)
-            .and_then(|string| string.plain_in(&mut buffer))
-        {
-            (BodyKind::String, value)
-        } else {
-            Record::Absent { key }.encode_into(out);
-            return 0;
-        };
-        let meta = EntryMeta { body, ..meta };
-        Record::Entry {
-            meta,
-            attributes: entry::attributes(cell),
-            key,
-            value,
+        match entry::kind(cell) {
+            EntryKind::Inline | EntryKind::Packed => Some(entry::size(cell)),
+            EntryKind::Compressed => {
+                let value = self.table.compressed(handle)?;
+                let bytes = self.table.key(handle).len() + HEAD_BYTES_MAX + value.content().len();
+                let is_usable = dictionary == Some(value.dictionary().name);
+                (is_usable && bytes <= PART_BYTES).then_some(bytes)
+            }
+            EntryKind::Object => None,
         }
-        .encode_into(out);
-        value.len()
+    }
+
+    /// Appends the record of an entry that has [`Self::verbatim_bytes`].
+    #[inline]
+    pub(super) fn encode_verbatim(&self, handle: Handle, mut meta: EntryMeta, out: &mut Vec<u8>) {
+        let cell = self.table.arena.cell(handle);
+        let attributes = entry::attributes(cell);
+        if let Some(value) = self.table.compressed(handle) {
+            let head = value.head().encode();
+            let bytes = head.len() + value.content().len();
+            meta.body = BodyKind::Compressed;
+            meta.begin_entry(attributes, self.table.key(handle), bytes, out);
+            out.extend_from_slice(&head);
+            out.extend_from_slice(value.content());
+            return;
+        }
+
+        let mut value = entry::payload(cell);
+        if entry::kind(cell) == EntryKind::Packed {
+            let encoding;
+            (encoding, value) = entry::packed(cell);
+            meta.body = BodyKind::Packed(encoding);
+        }
+        meta.begin_entry(attributes, entry::key(cell), value.len(), out);
+        out.extend_from_slice(value);
     }
 
     /// The metadata that is sent with an entry; `None` if it has expired by `now_ms`.

@@ -11,10 +11,12 @@
 //! or of the atomic batch.
 
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::{Attributes, AttributesBuf, Freshness};
+use crate::compression::{DetachedValue, Dictionary};
 use crate::db::put::NewValue;
 use crate::db::{Db, Found};
 use crate::entry::{AccessStats, Metadata};
@@ -114,6 +116,8 @@ pub struct IncomingSlots {
     database: usize,
     /// The keys arrive in bulk, and not in the order of their writes.
     is_copy: bool,
+    /// The dictionary of the records with stored bytes. Without one, such records are malformed.
+    pub dictionary: Option<Arc<Dictionary>>,
     partial_entry: Option<PartialEntry>,
     partial_collection: Option<PartialCollection>,
     lost_keys: Vec<LostKey>,
@@ -196,6 +200,19 @@ struct IncomingEntry<'a> {
     meta: EntryMeta,
     attributes: Attributes<'a>,
     value: NewValue<'a>,
+}
+
+impl IncomingEntry<'_> {
+    /// Expands a value whose dictionary this database has replaced since it was sent. The sweep may
+    /// be over, and the value would keep the old dictionary in memory. `None` if it is damaged.
+    fn for_dictionary_of(mut self, db: &Db) -> Option<Self> {
+        if let NewValue::Compressed(value) = &self.value
+            && !db.compressor.uses(value.dictionary)
+        {
+            self.value = NewValue::Decoded(value.expand()?);
+        }
+        Some(self)
+    }
 }
 
 /// A change of one key that takes a short time. Its times are those of this node's clock.
@@ -283,7 +300,8 @@ impl IncomingSlots {
         if records.len() >= BYTES_PER_STEP || self.is_long_step(records) {
             return Ok(false);
         }
-        let batch = self.decode_batch(keyspace, records)?;
+        let dictionary = self.dictionary.clone();
+        let batch = self.decode_batch(keyspace, records, dictionary.as_ref())?;
         if batch.encoded_bytes < records.len() {
             return Ok(false);
         }
@@ -324,7 +342,8 @@ impl IncomingSlots {
             | Record::Patch { .. }
             | Record::Expiry { .. }
             | Record::Access { .. } => {
-                let batch = self.decode_batch(keyspace, records)?;
+                let dictionary = self.dictionary.clone();
+                let batch = self.decode_batch(keyspace, records, dictionary.as_ref())?;
                 self.apply_batch(keyspace, batch, now_ms)
             }
             Record::Checkpoint { .. } => self.apply_checkpoints(keyspace, records),
@@ -645,6 +664,7 @@ impl IncomingSlots {
         &mut self,
         keyspace: &Keyspace,
         records: &'a [u8],
+        dictionary: Option<&'a Arc<Dictionary>>,
     ) -> Result<Batch<'a>, ApplyError> {
         let mut run = Vec::new();
         let mut done = 0;
@@ -661,7 +681,7 @@ impl IncomingSlots {
             if !is_long && is_long_patch(&record) {
                 break;
             }
-            let Some((key, change)) = self.decode_change(record)? else {
+            let Some((key, change)) = self.decode_change(record, dictionary)? else {
                 break;
             };
             let key = self.key(keyspace, key);
@@ -737,6 +757,7 @@ impl IncomingSlots {
     fn decode_change<'a>(
         &self,
         record: Record<'a>,
+        dictionary: Option<&'a Arc<Dictionary>>,
     ) -> Result<Option<(&'a [u8], IncomingChange<'a>)>, ApplyError> {
         Ok(Some(match record {
             Record::Entry {
@@ -747,6 +768,10 @@ impl IncomingSlots {
             } if meta.body.is_whole() => {
                 let value = match meta.body {
                     BodyKind::String => NewValue::String(value.into()),
+                    BodyKind::Compressed => dictionary
+                        .and_then(|dictionary| DetachedValue::parse(value, dictionary))
+                        .map(NewValue::Compressed)
+                        .ok_or(RecordError::Unknown)?,
                     body => NewValue::Decoded(
                         decode_collection(body, value)?.with_clock_offset(self.clock_offset_ms),
                     ),
@@ -818,7 +843,8 @@ impl HiddenKey<'_> {
         // The next change from a primary may prolong the TTL, so a replica removes expired keys
         // late.
         let live = incoming
-            .filter(|entry| is_live(entry) || db.observers.is_replica_slot(key.hashed.slot));
+            .filter(|entry| is_live(entry) || db.observers.is_replica_slot(key.hashed.slot))
+            .and_then(|entry| entry.for_dictionary_of(db));
         let Some(IncomingEntry {
             meta,
             attributes,
@@ -935,8 +961,8 @@ fn decode_collection(body: BodyKind, bytes: &[u8]) -> Result<Value, ApplyError> 
     let value = match body {
         BodyKind::Packed(encoding) => Value::checked(encoding, bytes),
         BodyKind::String | BodyKind::Encoded => Value::decode(bytes),
-        // Unreachable: parts are assembled first.
-        BodyKind::PartOf { .. } | BodyKind::DeltaOf => None,
+        // Parts are assembled first, and a compressed value is never split.
+        BodyKind::PartOf { .. } | BodyKind::DeltaOf | BodyKind::Compressed => None,
     };
     value.ok_or(ApplyError::Malformed(RecordError::Unknown))
 }

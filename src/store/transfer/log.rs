@@ -19,6 +19,7 @@ use std::sync::Arc;
 use ahash::RandomState;
 use bytes::Bytes;
 
+use crate::compression::{Dictionary, DictionaryName};
 use crate::cpu;
 use crate::local_slot::LocalSlot;
 use crate::transfer::changeset::{Changeset, Segment, filtered, put_frame};
@@ -68,6 +69,8 @@ pub(crate) struct ReplicationLog {
     pub(crate) open_changeset: u64,
     /// Encoded changes of the open changeset.
     pub(super) records: Vec<u8>,
+    /// See [`Changeset::dictionary`]. It is that of the first compressed value that has changed.
+    pub(super) dictionary: Option<Arc<Dictionary>>,
     /// Records of reads that belong to no changeset yet.
     accesses: Vec<u8>,
     /// The log has dropped its changes since its reader last sealed it.
@@ -100,6 +103,7 @@ impl ReplicationLog {
             invalidations: vec![0; slots],
             open_changeset: first_changeset,
             records: Vec::new(),
+            dictionary: None,
             accesses: Vec::new(),
             has_gap: false,
             segments: Vec::new(),
@@ -186,6 +190,12 @@ impl ReplicationLog {
     /// Whether no slot is logged.
     pub(super) fn is_unused(&self) -> bool {
         self.slots.iter().all(|&changeset| changeset == NOT_LOGGED)
+    }
+
+    /// The dictionary of the values that the open changeset has as their stored bytes.
+    #[inline]
+    pub(super) fn dictionary_name(&self) -> Option<DictionaryName> {
+        self.dictionary.as_ref().map(|dictionary| dictionary.name)
     }
 
     /// Whether there are no changes since the last changeset was sealed.
@@ -337,9 +347,14 @@ impl ReplicationLog {
         let changeset = Arc::new(Changeset {
             number: self.open_changeset,
             segments,
+            dictionary: self.dictionary.take(),
             ends_batch,
         });
 
+        // The keys that are still listed follow in the next changeset.
+        if !ends_batch {
+            self.dictionary.clone_from(&changeset.dictionary);
+        }
         self.open_changeset += 1;
         self.segment_bytes = 0;
         self.seal_cost = if ends_batch {
@@ -412,6 +427,7 @@ impl ReplicationLog {
     pub(crate) fn drop_changesets(&mut self) {
         self.clear_listed();
         self.records = Vec::new();
+        self.dictionary = None;
         self.segments = Vec::new();
         self.segment_bytes = 0;
         self.sealed.clear();

@@ -12,8 +12,8 @@
 //!   8 checkpoint  slot (2 bytes) · id (8 bytes) · time (8 bytes) · 1 if it trims the journal, else 0
 //!   9 access  key bytes · key · last access
 //! metadata  flags (bit 0 raw · bit 1 expires · bits 2–3 queue · bits 4–5 frequency · bit 6 attributes)
-//!           · body (0 string · 1 to 6 packed encoding · 16 value in DUMP's format · 32 a part of one, plus 1 for
-//!           the first and 2 for the last · 36 changed elements of one)
+//!           · body (0 string · 1 to 6 packed encoding · 16 value in DUMP's format · 17 compressed ·
+//!           32 a part of a collection, plus 1 for the first and 2 for the last · 36 changed elements of one)
 //!           · last access (8 bytes, little-endian) · expiration, if flagged
 //!           · bytes of the attributes · attributes, if flagged
 //! ```
@@ -66,6 +66,7 @@ const HAS_ATTRIBUTES: u8 = 1 << 6;
 const FLAGS: u8 = 0b111_1111;
 const STRING: u8 = 0;
 const ENCODED: u8 = 16;
+const COMPRESSED: u8 = 17;
 const PART_OF: u8 = 32;
 const IS_FIRST: u8 = 1;
 const IS_LAST: u8 = 1 << 1;
@@ -79,7 +80,10 @@ pub enum BodyKind {
     Packed(PackedEncoding),
     /// A collection in DUMP's format, without version and checksum.
     Encoded,
-    /// Some elements of a large collection, in the same format.
+    /// The stored bytes of a compressed string or hash. Both nodes have its dictionary, which the
+    /// record does not name. Such an entry is never split.
+    Compressed,
+    /// Some elements of a large collection, in DUMP's format.
     PartOf {
         /// The first part of the collection.
         is_first: bool,
@@ -101,6 +105,7 @@ impl BodyKind {
             Self::String => STRING,
             Self::Packed(encoding) => encoding as u8,
             Self::Encoded => ENCODED,
+            Self::Compressed => COMPRESSED,
             Self::DeltaOf => DELTA_OF,
             Self::PartOf { is_first, is_last } => {
                 PART_OF | if is_first { IS_FIRST } else { 0 } | if is_last { IS_LAST } else { 0 }
@@ -112,6 +117,7 @@ impl BodyKind {
         match number {
             STRING => Ok(Self::String),
             ENCODED => Ok(Self::Encoded),
+            COMPRESSED => Ok(Self::Compressed),
             DELTA_OF => Ok(Self::DeltaOf),
             PART_OF..=PART_OF_MAX => {
                 let has = |flag: u8| number & flag != 0;
@@ -223,11 +229,7 @@ impl Record<'_> {
                 key,
                 value,
             } => {
-                out.push(head(ENTRY));
-                meta.encode_into(*attributes, out);
-                put_varint(out, key.len() as u64);
-                put_varint(out, value.len() as u64);
-                out.extend_from_slice(key);
+                meta.begin_entry(*attributes, key, value.len(), out);
                 out.extend_from_slice(value);
             }
             Self::Absent { key } => {
@@ -381,6 +383,22 @@ impl<'a> Record<'a> {
 }
 
 impl EntryMeta {
+    /// Appends a [`Record::Entry`] up to its value. The caller appends these `value_bytes`.
+    #[inline]
+    pub(super) fn begin_entry(
+        &self,
+        attributes: Attributes<'_>,
+        key: &[u8],
+        value_bytes: usize,
+        out: &mut Vec<u8>,
+    ) {
+        out.push(VERSION << KIND_BITS | ENTRY);
+        self.encode_into(attributes, out);
+        put_varint(out, key.len() as u64);
+        put_varint(out, value_bytes as u64);
+        out.extend_from_slice(key);
+    }
+
     #[inline]
     fn encode_into(&self, attributes: Attributes<'_>, out: &mut Vec<u8>) {
         let has_attributes = if attributes.is_empty() {
@@ -545,6 +563,7 @@ mod tests {
         let body = prop_oneof![
             Just(BodyKind::String),
             Just(BodyKind::Encoded),
+            Just(BodyKind::Compressed),
             (1..=6u8).prop_map(|number| BodyKind::Packed(PackedEncoding::from_number(number))),
             any::<[bool; 2]>()
                 .prop_map(|[is_first, is_last]| BodyKind::PartOf { is_first, is_last }),

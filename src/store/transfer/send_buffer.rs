@@ -8,8 +8,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::attributes::{Attributes, AttributesBuf};
+use crate::compression::DictionaryName;
 use crate::entry::Queue;
 use crate::transfer::record::{BodyKind, EntryMeta, PART_BYTES, Record};
+use crate::value::Value;
 use larder_base::slot::Slot;
 
 /// Records to send, in order.
@@ -19,6 +21,8 @@ pub struct SendBuffer {
     /// A buffer for reuse.
     spare_buffer: Vec<u8>,
     pub(crate) entries: u64,
+    /// Values with this dictionary are added as their stored bytes, and all others plain.
+    pub dictionary: Option<DictionaryName>,
     /// Keys of large collections that the scan found.
     pub(crate) large_keys: VecDeque<Box<[u8]>>,
 }
@@ -153,6 +157,26 @@ impl SendBuffer {
     /// The pieces in order, without a copy of long values. No record may have been sent.
     pub(crate) fn into_pieces(self) -> impl Iterator<Item = Piece> {
         self.pieces.into_iter()
+    }
+
+    /// Appends an entry with a whole plain value. Returns the size of that.
+    pub(crate) fn push_value(
+        &mut self,
+        key: &[u8],
+        slot: Slot,
+        meta: EntryMeta,
+        attributes: Attributes<'_>,
+        value: &Value,
+    ) -> usize {
+        let (body, value) = match (value, value.packed()) {
+            (Value::Str(value), _) => (BodyKind::String, value.clone()),
+            (_, Some((encoding, bytes))) => (BodyKind::Packed(encoding), bytes.to_vec().into()),
+            (value, None) => (BodyKind::Encoded, value.encode().into()),
+        };
+
+        let bytes = value.len();
+        self.push_shared(key, slot, EntryMeta { body, ..meta }, attributes, value);
+        bytes
     }
 
     /// Appends an entry whose value is copied only on output.

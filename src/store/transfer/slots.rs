@@ -135,11 +135,6 @@ impl Keyspace {
         bytes
     }
 
-    /// As [`Self::slots_bytes`] for one slot, if no value were compressed.
-    pub fn plain_slot_bytes(&self, slot: Slot) -> u64 {
-        self.with_slot(slot, |db, local| db.plain_slot_bytes(local) as u64)
-    }
-
     /// Removes about `max` entries of a slot, at most [`PURGED_PER_STEP`], under one hold of its
     /// shard's lock. Returns whether the slot is empty. A large database is emptied at once, and
     /// its memory is freed in the background.

@@ -151,7 +151,8 @@ impl Database {
         let mut shard = keyspace.lock(keyspace.shard_map().shard_of(self.slot));
         let mut bytes = 0;
         while let Some(changeset) = shard.seal() {
-            ChangesetReader::new(changeset).read(Some, |_, record| {
+            let shard_map = keyspace.map_of(self.slot.database());
+            ChangesetReader::new(changeset, None, shard_map).read(Some, |_, record| {
                 bytes += record.len();
                 true
             });

@@ -216,6 +216,7 @@ impl Pair {
             sequence,
             sent: SendTime::now(&replica.hub().clock),
             known_missing: 0,
+            dictionary: None,
         };
         let messages = vec![message::encode(&header, payload)];
         let receiving = replica.receiver().receive(primary.process(), 0, messages);
@@ -568,11 +569,10 @@ impl Copied {
     }
 
     /// Claims the copy, as a replication thread does before it applies changes.
-    fn claim(&self) -> Claim {
+    fn claim<'a>(&self, ownership: &'a SlotOwnership) -> Claim<'a> {
         let is_complete = |copies: &CopiesOf, _: &[Slot]| copies.complete.contains(self.slot);
-        let claim = self
-            .ownership
-            .claim(self.primary.id, vec![self.slot], is_complete);
+        let copies = &mut ownership.copies_of(self.primary.id);
+        let claim = ownership.claim(self.primary.id, copies, vec![self.slot], is_complete);
         claim.expect("the copy is complete")
     }
 
@@ -724,7 +724,8 @@ fn a_slot_is_not_served_within_an_atomic_batch() {
     let mut copied = Copied::new();
     copied.copy();
     copied.set_in_sync();
-    let claim = copied.claim();
+    let ownership = Arc::clone(&copied.ownership);
+    let claim = copied.claim(&ownership);
     copied.declare_dead();
     let router = Arc::clone(&copied.replica.hub.cluster.router);
     assert!(!router.serves(copied.slot));
@@ -733,13 +734,31 @@ fn a_slot_is_not_served_within_an_atomic_batch() {
     copied.check("\"value\"");
 }
 
+/// A stream claims its slots without the lock, by the copies that it has seen earlier.
+#[test]
+fn a_slot_that_was_taken_over_cannot_be_claimed_with_older_copies() {
+    let mut copied = Copied::new();
+    copied.copy();
+    copied.set_in_sync();
+    let mut copies = copied.ownership.copies_of(copied.primary.id);
+    let slot = copied.slot;
+    let is_complete = |copies: &CopiesOf, _: &[Slot]| copies.complete.contains(slot);
+    assert!(is_complete(&copies, &[]));
+
+    copied.declare_dead();
+    let ownership = &copied.ownership;
+    let claim = ownership.claim(copied.primary.id, &mut copies, vec![slot], is_complete);
+    assert!(claim.is_none());
+}
+
 /// The snapshot must not be saved while a replication thread changes its keys.
 #[test]
 fn a_node_stops_after_its_last_claim() {
     let mut copied = Copied::new();
     copied.copy();
     copied.set_in_sync();
-    let claim = copied.claim();
+    let ownership = Arc::clone(&copied.ownership);
+    let claim = copied.claim(&ownership);
     copied.ownership.stop();
     let slots = SlotSet::from_iter([copied.slot]);
     assert!(
@@ -764,7 +783,8 @@ fn a_copy_waits_for_the_end_of_an_atomic_batch() {
     let copied = Copied::new();
     copied.copy();
     let batch = SlotSet::from_iter([copied.slot]);
-    let claim = copied.claim();
+    let ownership = Arc::clone(&copied.ownership);
+    let claim = copied.claim(&ownership);
     assert!(!copied.ownership.begin_copies(copied.primary.id, &batch));
     drop(claim);
     assert!(copied.ownership.begin_copies(copied.primary.id, &batch));

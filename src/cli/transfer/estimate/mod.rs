@@ -36,7 +36,7 @@ use larder_persistence::redis::follow::source::ITEM_MAX_BYTES;
 use larder_rdb::item::Item;
 use larder_rdb::reader::BatchReader;
 use larder_rdb::restart::expand_batch;
-use larder_store::compression::snapshot::Dictionaries;
+use larder_store::compression::exchange::Dictionaries;
 use scale::{SampledKey, Scale};
 use summary::Sample;
 

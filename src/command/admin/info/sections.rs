@@ -298,6 +298,8 @@ pub(super) fn compression(text: &mut InfoText, context: &mut InfoContext<'_, '_>
         "used_memory_plain",
         shown(keyspace.counted_bytes()) + stats.saved_bytes(),
     );
+    let name = keyspace.dictionary_name().map(|name| name.to_string());
+    text.field("compression_dictionary", name.unwrap_or_default());
     text.field("compression_dictionaries", stats.dictionaries);
     text.field("compression_lacking_bytes", stats.lacking_bytes);
     text.field("compression_dictionary_bytes", stats.dictionary_bytes);

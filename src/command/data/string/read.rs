@@ -1,7 +1,7 @@
 //! GET, STRLEN, GETRANGE and SUBSTR: read-only commands.
 //!
 //! They change only access data and counters, and allocate nothing, except for the fill lease of a
-//! miss under GUARD. GETRANGE also expands a compressed string in the store.
+//! miss under GUARD.
 
 use crate::cache::guard::{self, GuardedRead};
 use crate::core::context::Cx;

@@ -10,13 +10,15 @@ use bytes::{Buf, Bytes};
 
 use crate::replication::changesets;
 use crate::slots::claim::Claim;
+use crate::slots::copies::CopiesOf;
 use crate::slots::ownership::SlotOwnership;
-use crate::task_yield::{run_blocking, wait_for_shards, wait_for_training, yield_to_others};
+use crate::task_yield::{run_blocking, wait_for_shards, yield_to_others};
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
 use larder_hub::memory::clients::ArrivingChange;
+use larder_store::compression::Dictionary;
 use larder_store::transfer::incoming::{ApplyError, IncomingSlots, LostKey, RECORDS_PER_STEP};
 use larder_store::transfer::record::Record;
 
@@ -51,8 +53,11 @@ pub(super) enum BatchError {
 /// Applies the atomic batches of one message.
 pub(super) struct Applier<'a> {
     pub hub: &'a Arc<Hub>,
-    pub ownership: &'a Arc<SlotOwnership>,
+    pub ownership: &'a SlotOwnership,
     pub primary: NodeId,
+    /// See [`SlotOwnership::claim`].
+    pub copies: &'a mut CopiesOf,
+    pub dictionary: Option<&'a Arc<Dictionary>>,
     pub pace: &'a mut Pace,
     /// For each shard of the primary, the last applied changeset.
     pub applied: &'a mut BTreeMap<u8, u64>,
@@ -67,11 +72,13 @@ impl Applier<'_> {
         let slots_by_batch = slots_by_batch.ok_or(BatchError::Undecodable)?;
 
         // The claim keeps this node from taking the slots over in the middle of an atomic batch.
+        let is_complete = |copies: &CopiesOf, slots: &[Slot]| {
+            slots.iter().all(|slot| copies.complete.contains(*slot))
+        };
+        let all_slots = slots_by_batch.concat();
         let claim = self
             .ownership
-            .claim(self.primary, slots_by_batch.concat(), |copies, slots| {
-                slots.iter().all(|slot| copies.complete.contains(*slot))
-            });
+            .claim(self.primary, self.copies, all_slots, is_complete);
         let claim = claim.ok_or_else(|| BatchError::Unclaimed(slots_by_batch.concat()))?;
 
         for (batch, slots) in batches.into_iter().zip(slots_by_batch) {
@@ -93,16 +100,16 @@ impl Applier<'_> {
     /// is freed once it is applied.
     async fn apply_batch(
         &mut self,
-        claim: &Claim,
+        claim: &Claim<'_>,
         batch: AtomicBatch,
         slots: &[Slot],
     ) -> Result<Vec<LostKey>, BatchError> {
         let keyspace = &self.hub.keyspace;
         let mut incoming = IncomingSlots::of_hidden(slots.iter().copied());
         incoming.set_clock_offset(batch.primary_ms, batch.received_ms);
+        incoming.dictionary = self.dictionary.cloned();
 
         let shards = keyspace.shard_map().shards_of(slots.iter().copied());
-        wait_for_training(keyspace).await;
         wait_for_shards(keyspace, shards).await;
 
         let is_split = batch.chunks.len() > 1;
@@ -140,7 +147,6 @@ impl Applier<'_> {
 
             let mut records = Bytes::from(records);
             while !records.is_empty() {
-                wait_for_training(keyspace).await;
                 let done = self
                     .apply_step(&mut incoming, &records)
                     .await

@@ -29,6 +29,7 @@ use crate::replication::changesets::{
 };
 use crate::replication::primary_clock::PrimaryClock;
 use crate::rpc::message;
+use crate::slots::copies::CopiesOf;
 use crate::transport::noise::DisconnectReason;
 use crate::transport::peer_error::PeerError;
 use crate::transport::stream_link::StreamLink;
@@ -36,6 +37,8 @@ use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::memory::clients::ArrivingChange;
+use larder_store::compression::{Dictionary, DictionaryName};
+use larder_store::keyspace::Keyspace;
 use larder_store::transfer::incoming::{ApplyError, LostKey};
 
 /// Longest atomic batch: a value of the largest size, and the changes around it.
@@ -53,6 +56,9 @@ pub(super) struct IncomingStream {
     clock: PrimaryClock,
     /// Revision of the copies at which this node last had all that it has promised.
     revision: Option<u64>,
+    /// The copies at the last claim.
+    copies: CopiesOf,
+    dictionaries: StreamDictionaries,
     /// For each shard of the primary, the last applied changeset.
     applied: BTreeMap<u8, u64>,
     /// Changes of atomic batches that are incomplete, by shard.
@@ -62,6 +68,39 @@ pub(super) struct IncomingStream {
     /// Number of the first of these keys within the stream, from 0.
     first_missing: u64,
     pace: Pace,
+}
+
+/// The dictionaries in which a stream may have values. This node keeps each from its first
+/// acknowledgement with that name until the primary uses another one.
+#[derive(Default)]
+struct StreamDictionaries {
+    /// That of the primary's last message.
+    used: Option<Arc<Dictionary>>,
+    /// That of the last acknowledgement.
+    named: Option<Arc<Dictionary>>,
+}
+
+impl StreamDictionaries {
+    /// Follows a message. Returns false if this node has not named its dictionary.
+    fn follow(&mut self, name: Option<DictionaryName>) -> bool {
+        if name != name_of(&self.used) && name == name_of(&self.named) {
+            self.used.clone_from(&self.named);
+        }
+        name == name_of(&self.used)
+    }
+
+    /// The name for the next acknowledgement.
+    fn next_name(&mut self, keyspace: &Keyspace) -> Option<DictionaryName> {
+        // Until the primary uses the last one, a message with it may be on its way.
+        if self.used == self.named && name_of(&self.named) != keyspace.dictionary_name() {
+            self.named = keyspace.dictionary();
+        }
+        name_of(&self.named)
+    }
+}
+
+fn name_of(dictionary: &Option<Arc<Dictionary>>) -> Option<DictionaryName> {
+    Some(dictionary.as_ref()?.name)
 }
 
 /// Reason to end a stream; `None` if this node has lost keys.
@@ -188,6 +227,7 @@ impl ReplicaReceiver {
             pressure_bytes: self.hub.pressure_bytes(from),
             is_full: self.hub.is_full_as_replica(),
             is_refused: stream.is_refused,
+            dictionary: stream.dictionaries.next_name(&self.hub.keyspace),
         })
     }
 
@@ -233,6 +273,12 @@ impl ReplicaReceiver {
         if header.sequence != stream.messages {
             return Err(Some(PeerError::MissingChangesets));
         }
+        // The first parts of an atomic batch would be expanded with the wrong dictionary.
+        let is_kept = header.dictionary == name_of(&stream.dictionaries.used);
+        if !is_kept && !stream.batches.is_empty() || !stream.dictionaries.follow(header.dictionary)
+        {
+            return Err(Some(PeerError::Undecodable));
+        }
 
         // An acknowledgement may be lost with its link, so lost keys are repeated until the primary
         // confirms that it knows them.
@@ -246,6 +292,8 @@ impl ReplicaReceiver {
             hub: &self.hub,
             ownership: &self.ownership,
             primary: primary.process.id,
+            copies: &mut stream.copies,
+            dictionary: stream.dictionaries.used.as_ref(),
             pace: &mut stream.pace,
             applied: &mut stream.applied,
             lost_keys: Vec::new(),

@@ -156,6 +156,9 @@ impl ReplicaReceiver {
                 self.complete_copy(&primary, *copy, *messages).await
             }
             RpcRequest::PrepareHandOver { slots, .. } => self.prepare_hand_over(from.id, slots),
+            RpcRequest::OfferDictionary if self.hub.keyspace.consider_offer(payload) => {
+                Ok(RpcResponse::Done)
+            }
             _ => Ok(checksum::respond(&self.hub, request)
                 .await
                 .unwrap_or(RpcResponse::Malformed)),
@@ -220,8 +223,8 @@ impl ReplicaReceiver {
         primary
             .expected_bytes
             .store(growth_bytes, Ordering::Relaxed);
-        *incoming = Some(copy);
-        Ok(RpcResponse::Done)
+        let dictionary = incoming.insert(copy).dictionary();
+        Ok(RpcResponse::CopyPrepared { dictionary })
     }
 
     /// Ends the copies of a primary's slots except the `kept` ones. Does nothing once the process

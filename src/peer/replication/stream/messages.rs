@@ -33,6 +33,14 @@ impl Stream {
             return false;
         }
 
+        // The replica applies an atomic batch with the dictionary of its last message.
+        if self.dictionary != self.replica_dictionary
+            && self.split_changeset.is_none()
+            && !self.shards.iter().any(|position| position.is_batch_open)
+        {
+            self.dictionary = self.replica_dictionary;
+        }
+
         payload.clear();
         let mut message = SentMessage {
             sent_at: now,
@@ -127,13 +135,9 @@ impl Stream {
             if payload.len() >= MESSAGE_BYTES {
                 break;
             }
-            self.add_changeset(
-                keyspace,
-                shard,
-                ChangesetReader::new(changeset),
-                payload,
-                ends,
-            );
+            let shard_map = keyspace.map_of(keyspace.shard_map().database_of_shard(shard));
+            let reader = ChangesetReader::new(changeset, self.dictionary, shard_map);
+            self.add_changeset(keyspace, shard, reader, payload, ends);
         }
         true
     }

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use larder_base::clock::RunTime;
 use larder_cluster::slot_set::SlotSet;
+use larder_store::compression::DictionaryName;
 use larder_store::key::ShardMap;
 use larder_store::shard_set::ShardSet;
 use larder_store::transfer::changeset::ChangesetReader;
@@ -83,6 +84,10 @@ pub(crate) struct Stream {
     pub(crate) next_sequence: u64,
     /// Number of lost keys that the replica has reported in this stream.
     pub(crate) known_missing: u64,
+    /// The dictionary whose stored bytes the messages have.
+    pub(crate) dictionary: Option<DictionaryName>,
+    /// The dictionary that the replica has named last.
+    pub(crate) replica_dictionary: Option<DictionaryName>,
     /// A changeset that continues in the next message, and its shard.
     split_changeset: Option<(usize, ChangesetReader)>,
     /// The shard with which the next message begins.
@@ -142,6 +147,8 @@ impl Stream {
             in_flight_bytes: 0,
             next_sequence: 0,
             known_missing: 0,
+            dictionary: None,
+            replica_dictionary: None,
             split_changeset: None,
             first_shard: 0,
             progress_at: now,
@@ -187,6 +194,8 @@ impl Stream {
         self.attachment = attachment;
         self.is_open = true;
         self.next_sequence = 0;
+        self.dictionary = None;
+        self.replica_dictionary = None;
     }
 
     /// Replaces the slots. The positions in the shards of new ones must be set already.

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::codec::{Encoder, PLAIN_BYTES_MAX};
+use super::codec::{BLOCK_BYTES_MAX, Encoder};
+use super::exchange::Dictionaries;
 use super::sample::{Sample, TRAINING_BYTES};
-use super::snapshot::Dictionaries;
 use super::training::{DICTIONARY_BYTES, train};
 use super::{Mode, State};
 use crate::db::ExpiryUpdate;
@@ -122,7 +122,7 @@ fn strings_of_all_lengths_survive() {
         16_384,
         65_791,
         65_792,
-        PLAIN_BYTES_MAX,
+        BLOCK_BYTES_MAX,
     ] {
         let repeated: Vec<u8> = (0..).flat_map(session).take(length).collect();
         for plain in [repeated, vec![0; length], random_bytes(1, length)] {

@@ -13,6 +13,7 @@ use crate::entry::INLINE_KEY_MAX;
 use crate::eviction::policy::Policy;
 use crate::eviction::tests::evict_one;
 use crate::expiry::active::ActiveExpiry;
+use crate::key::ShardMap;
 use crate::keyspace::{Keyspace, PendingWork};
 use crate::local_slot::LocalSlot;
 use crate::memory::defrag::Defragmenter;
@@ -145,7 +146,7 @@ impl Replica {
 
 /// The records of a changeset with their slots, read one at a time.
 fn changes(changeset: &Arc<Changeset>) -> Vec<(LocalSlot, Vec<u8>)> {
-    let mut reader = ChangesetReader::new(Arc::clone(changeset));
+    let mut reader = ChangesetReader::new(Arc::clone(changeset), None, &ShardMap::new(0));
     let mut changes = Vec::new();
     let mut put = |slot, record: &[u8]| {
         assert!(
@@ -668,7 +669,7 @@ fn changes_of_other_slots_are_not_logged() {
         [local_slot(&primary, slots[0])]
     );
     assert_eq!(
-        primary.log_signals.of_reader(0).take_changed(),
+        primary.log_signals.of_share(0).take_changed(),
         ShardSet::of(0)
     );
 }
@@ -682,11 +683,11 @@ fn reads_are_logged_late_and_wake_no_reader() {
     primary.lock(0).log_slots(&[slot]);
 
     primary.lock(0).db(0).read(&key, START_MS, |_| ());
-    assert!(!primary.log_signals.of_reader(0).has_changes());
+    assert!(!primary.log_signals.of_share(0).has_changes());
     assert_eq!(primary.lock(0).seal(), None);
 
     primary.lock(0).log_accesses();
-    assert!(primary.log_signals.of_reader(0).has_changes());
+    assert!(primary.log_signals.of_share(0).has_changes());
     let changeset = primary.lock(0).seal().expect("the read");
     assert_eq!(changes(&changeset).len(), 1);
 }
