@@ -8,7 +8,7 @@ use support::frame::Frame;
 use support::line;
 use support::server::Server;
 
-/// Lengths of values, up to both sides of the longest that is compressed.
+/// Lengths of values, up to both sides of the longest that has a dictionary.
 const LENGTHS: [usize; 5] = [700, 20_000, 70_000, (128 << 10) - 1, 130 << 10];
 
 /// Each line starts with the same value in `k` and `twin`. `$value` stands for that value.
@@ -29,6 +29,8 @@ const CASES: &str = r#"
     SETRANGE k 140000 end
     INCR k
     INCRBYFLOAT k 0.5
+    INCREX k
+    APPEND copy $value; OBJECT ENCODING copy; GET copy
     GETBIT k 1001
     SETBIT k 1001 1
     BITCOUNT k
@@ -125,11 +127,7 @@ fn replies_are_the_same_with_a_trained_dictionary() {
             "OK"
         );
         let bytes = client.line("MEMORY USAGE k").integer() as usize;
-        assert_eq!(
-            bytes < length,
-            length < 128 << 10,
-            "{length} bytes take {bytes}"
-        );
+        assert!(bytes < length, "{length} bytes take {bytes}");
     }
     compare_with_plain(&mut client);
 }

@@ -220,6 +220,18 @@ fn page(number: usize) -> String {
     )
 }
 
+/// Pages, one after the other, of exactly this length. It shrinks even without a dictionary.
+pub fn long_page(number: usize, length: usize) -> String {
+    let mut text = String::new();
+    let mut next = number;
+    while text.len() < length {
+        text += &page(next);
+        next += 1;
+    }
+    text.truncate(length);
+    text
+}
+
 /// The secret of a session: 64 random bytes in hexadecimal digits.
 pub fn token(number: usize) -> String {
     let mut rng = Rng::seeded(Rng::seeded(number as u64).next_u64());

@@ -8,7 +8,7 @@ pub mod long_double;
 /// Longest text of an `i64`: a sign and 19 digits.
 const INTEGER_TEXT_MAX: usize = 20;
 /// Longest text that is parsed as a double: the size of Redis's buffer.
-pub(crate) const DOUBLE_TEXT_MAX: usize = 5 * 1024;
+pub const DOUBLE_TEXT_MAX: usize = 5 * 1024;
 /// Longest text of a double: sign, 17 digits, point, and either 7 zeros or an exponent of 5 bytes.
 const DOUBLE_BUFFER: usize = 32;
 /// Most digits of a double's shortest representation.

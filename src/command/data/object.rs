@@ -64,7 +64,7 @@ const KEY: &[KeySpec] = &[KeySpec::at(2).flags(RO)];
 const ARGS: &[Arg] = &[Arg::key("key", 0)];
 const TIPS: &[&str] = &["nondeterministic_output"];
 /// Longest string with the encoding "embstr" in Redis, which clients rely on.
-const EMBSTR_MAX_BYTES: usize = 44;
+pub(crate) const EMBSTR_MAX_BYTES: usize = 44;
 /// Longest decimal form of an integer.
 const INTEGER_MAX_BYTES: usize = 20;
 

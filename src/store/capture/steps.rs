@@ -12,7 +12,6 @@ use crate::index::KeyHash;
 use crate::key::Key;
 use crate::memory::arena::Handle;
 use crate::table::{EntryTable, ValueBuffer};
-use crate::value::Value;
 use crate::value::rdb::{self, StepStart, kind};
 
 const STEP_BYTES: usize = 128 * 1024;
@@ -249,16 +248,20 @@ fn begin_record(
         });
         return None;
     }
+    // A long string is encoded after the release of the lock. A damaged value is left out, as if it
+    // had been evicted.
+    if let Some(string) = table.string(handle)
+        && string.len() >= STEP_BYTES
+    {
+        out.push_shared(meta, key, string.to_bytes()?, dialect);
+        return None;
+    }
     match table.object_value(handle) {
-        Some(Value::Str(string)) if string.len() >= STEP_BYTES => {
-            out.push_shared(meta, key, string.clone(), dialect)
-        }
         Some(value) if rdb::needs_parts(value) => {
             return out.push(meta, key, |out| rdb::encode_step(value, dialect, None, out));
         }
         _ => {
             let mut buffer = ValueBuffer::default();
-            // A damaged value is left out, as if it had been evicted.
             let value = table.plain_value(handle, &mut buffer)?;
             out.push(meta, key, |out| rdb::encode(value, dialect, out));
         }

@@ -212,7 +212,7 @@ impl Compressor {
 
     /// Whether a key has the rule `COMPRESS no`.
     #[inline]
-    pub(super) fn is_exempt(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_exempt(&self, key: &[u8]) -> bool {
         self.rules
             .as_ref()
             .and_then(|rules| rules.find(key))

@@ -295,28 +295,6 @@ impl Db {
         self.put_value(key, found, value, metadata, write)
     }
 
-    /// Gives a string without an expiration that of a rule, and marks it as such.
-    pub fn set_rule_expiry(
-        &mut self,
-        key: &Key<'_>,
-        found: Found,
-        expires_at_ms: u64,
-        now_ms: u64,
-    ) -> Result<(), ArenaFull> {
-        let old = self.metadata(found);
-        let marked = AttributesBuf::from(old.attributes).with_rule_ttl();
-        let metadata = Metadata {
-            expires_at_ms: Some(expires_at_ms),
-            raw: old.raw,
-            attributes: marked.as_attributes(),
-        };
-        let Some(value) = self.copy_value(found) else {
-            return Ok(());
-        };
-        // A new expiration alone would not bring the mark to the replicas.
-        self.put(key, Some(found), NewValue::Decoded(value), metadata, now_ms)
-    }
-
     /// Sets or removes the expiration of an entry. The stale window goes with the expiration.
     pub fn set_expiry(
         &mut self,

@@ -1,35 +1,50 @@
 //! RENAME, COPY and MOVE: entries that change their key or database.
 //!
-//! Moving a long value does not copy it, and copying one shares its bytes. A compressed value is
-//! compressed again, because the rule of its new key may differ.
+//! Moving a long value does not copy it, and copying one shares its bytes. A compressed value keeps
+//! its stored form, unless its new key is exempt or its dictionary is no longer the current one.
+
+use std::sync::Arc;
 
 use super::put::NewValue;
 use super::{Db, Found};
 use crate::attributes::AttributesBuf;
+use crate::compression::values::Head;
+use crate::compression::{DetachedValue, Dictionary};
 use crate::entry::Metadata;
 use crate::key::Key;
 use crate::memory::arena::ArenaFull;
 use crate::value::Value;
 use crate::value::dirty_elements::Tracker;
 
+/// A value in the form that its entry had.
+#[derive(Debug)]
+enum StoredValue {
+    Plain(Value),
+    Compressed {
+        head: Head,
+        content: Box<[u8]>,
+        dictionary: Arc<Dictionary>,
+    },
+}
+
 /// A value with its [`Metadata`], detached from any key.
 #[derive(Debug)]
 pub struct DetachedEntry {
-    value: NewValue<'static>,
+    value: StoredValue,
     expires_at_ms: Option<u64>,
     raw: bool,
     attributes: AttributesBuf,
 }
 
 impl DetachedEntry {
-    fn new(value: Value, metadata: Metadata<'_>) -> Self {
+    fn new(value: StoredValue, metadata: Metadata<'_>) -> Self {
         let Metadata {
             expires_at_ms,
             raw,
             attributes,
         } = metadata;
         Self {
-            value: NewValue::Decoded(value),
+            value,
             expires_at_ms,
             raw,
             attributes: attributes.into(),
@@ -45,13 +60,35 @@ pub struct Room(());
 const ENTRY_SLABS_MAX: usize = 64;
 
 impl Db {
-    /// Copies an entry's value and metadata. Long strings are shared. `None` if the value is
-    /// damaged.
+    /// Copies an entry's value and metadata. Long strings are shared.
     pub fn copy_out(&self, found: Found) -> Option<DetachedEntry> {
-        Some(DetachedEntry::new(
-            self.copy_value(found)?,
-            self.metadata(found),
-        ))
+        let value = match self.table.compressed(self.handle(found)) {
+            Some(compressed) => StoredValue::Compressed {
+                head: compressed.head(),
+                content: compressed.content().into(),
+                dictionary: Arc::clone(compressed.dictionary()),
+            },
+            None => StoredValue::Plain(self.copy_value(found)?),
+        };
+        Some(DetachedEntry::new(value, self.metadata(found)))
+    }
+
+    /// Gives a string without an expiration that of a rule, and marks it as such.
+    pub fn set_rule_expiry(
+        &mut self,
+        key: &Key<'_>,
+        found: Found,
+        expires_at_ms: u64,
+        now_ms: u64,
+    ) -> Result<(), ArenaFull> {
+        let Some(mut entry) = self.copy_out(found) else {
+            return Ok(());
+        };
+        entry.expires_at_ms = Some(expires_at_ms);
+        entry.attributes = entry.attributes.with_rule_ttl();
+
+        // A new expiration alone would not bring the mark to the replicas.
+        self.attach(key, Some(found), entry, now_ms)
     }
 
     /// Checks that [`Db::attach`] will find room here, before the source entry is removed.
@@ -78,7 +115,7 @@ impl Db {
     }
 
     /// Removes an entry and returns its value and metadata. Only small values are copied. `_`
-    /// proves that the destination has [room](Db::room). `None` if the value was damaged.
+    /// proves that the destination has [room](Db::room).
     pub fn detach(&mut self, key: &Key<'_>, found: Found, _: Room) -> Option<DetachedEntry> {
         let detached = match self.take_value(found) {
             Some(mut value) => {
@@ -86,7 +123,10 @@ impl Db {
                 for tracker in Tracker::ALL {
                     value.stop_tracking(tracker);
                 }
-                Some(DetachedEntry::new(value, self.metadata(found)))
+                Some(DetachedEntry::new(
+                    StoredValue::Plain(value),
+                    self.metadata(found),
+                ))
             }
             None => self.copy_out(found),
         };
@@ -94,7 +134,8 @@ impl Db {
         detached
     }
 
-    /// Stores a detached value under a key, replacing any present one.
+    /// Stores a detached value under a key, replacing any present one. If the value turns out to be
+    /// damaged, the key is missing afterwards.
     pub fn attach(
         &mut self,
         key: &Key<'_>,
@@ -113,6 +154,37 @@ impl Db {
             raw,
             attributes: attributes.as_attributes(),
         };
-        self.put(key, found, value, metadata, now_ms)
+
+        let compressed = match value {
+            StoredValue::Plain(value) => {
+                return self.put(key, found, NewValue::Decoded(value), metadata, now_ms);
+            }
+            StoredValue::Compressed {
+                head,
+                ref content,
+                ref dictionary,
+            } => DetachedValue {
+                head,
+                content,
+                dictionary,
+            },
+        };
+        if self.compressor.uses(compressed.dictionary) && !self.compressor.is_exempt(key.bytes) {
+            return self.put(
+                key,
+                found,
+                NewValue::Compressed(compressed),
+                metadata,
+                now_ms,
+            );
+        }
+
+        if let Some(value) = compressed.expand() {
+            return self.put(key, found, NewValue::Decoded(value), metadata, now_ms);
+        }
+        if let Some(found) = found {
+            self.remove(key.hashed, found);
+        }
+        Ok(())
     }
 }

@@ -111,12 +111,14 @@ impl Db {
         let Some(string) = self.string(found) else {
             return length;
         };
-        if let StoredString::Compressed(_) = string {
-            return length
-                .max(string.len())
-                .saturating_sub(string.stored_bytes());
-        }
         let present_bytes = string.len();
+        if let StoredString::Compressed(_) = string {
+            // The buffer of the plain string has no room to spare.
+            let is_doubled = length > present_bytes && present_bytes > CELL_BYTES_MAX;
+            let capacity = present_bytes * if is_doubled { 2 } else { 1 };
+            return length.max(capacity).saturating_sub(string.stored_bytes());
+        }
+
         let cell = self.table.arena.cell(self.handle(found));
         if length <= present_bytes || entry::kind(cell) != EntryKind::Object {
             return length.saturating_sub(present_bytes);

@@ -248,7 +248,7 @@ fn set(client: &mut Client, parameter: &str, value: &str) {
 fn fill(cluster: &Cluster, number: usize) {
     let mut client = cluster.connect(number);
     let tag = tag_of(cluster, number);
-    let value = "x".repeat(1 << 20);
+    let value = noise(0, 1 << 20);
     for index in 0..120 {
         assert!(
             !client
@@ -393,7 +393,7 @@ fn leader(cluster: &Cluster, among: &[usize]) -> usize {
 fn suspend_during_migration(cluster: &mut Cluster, victims: [usize; 2]) {
     cluster.connect(0).check("CLUSTER SET-REPLICAS 0", "OK");
     let mut client = cluster.client();
-    let value = "x".repeat(1 << 20);
+    let value = noise(0, 1 << 20);
     for index in 0..240 {
         client.cmd(&["SET", &format!("big:{index}"), &value]);
     }

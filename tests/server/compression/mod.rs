@@ -2,6 +2,7 @@
 //! reveal.
 
 mod hashes;
+mod long_strings;
 mod room;
 
 use std::ops::Range;

@@ -14,8 +14,8 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
-use larder_store::db::{ExpiryUpdate, NewString};
-use larder_store::memory::arena::CELL_BYTES_MAX;
+use larder_store::db::put::NewValue;
+use larder_store::entry::Metadata;
 use larder_store::value::Value;
 
 /// Rows of the command table.
@@ -130,20 +130,21 @@ fn bitop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let key = cx.data.key(&args[2]);
     result.resize(length, 0);
-    if length > CELL_BYTES_MAX || length == 0 {
-        let result = (length > 0).then(|| Value::Str(result.into()));
-        cx.store_result(&key, result, EventClass::String, "set")?;
+    if length == 0 {
+        cx.delete_key(&key);
     } else {
+        let value = Value::Str(result.into());
         let found = cx.data.find_for_update(&key);
-        let now_ms = cx.now_ms;
-        let new = NewString {
-            bytes: &result,
+        growth::check_value(cx, &key, found, &value)?;
+
+        // Clients read and edit single bits of the result, so it stays plain.
+        let metadata = Metadata {
             raw: true,
+            ..Metadata::default()
         };
-        let stored = cx
-            .data
-            .db(&key)
-            .set_string(&key, found, new, ExpiryUpdate::Clear, now_ms);
+        let now_ms = cx.now_ms;
+        let db = cx.data.db(&key);
+        let stored = db.put(&key, found, NewValue::Decoded(value), metadata, now_ms);
         stored.map_err(|_| Error::OutOfMemory)?;
         cx.data.dirty += 1;
         cx.data.notify(EventClass::String, "set", key.bytes);

@@ -10,6 +10,7 @@ use crate::core::spec::key_spec::{INSERT, RW, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::growth;
+use crate::data::object::EMBSTR_MAX_BYTES;
 use crate::data::string::{expand, find_string, store, string_length};
 use larder_base::budget::SMALL_WRITE_BYTES;
 use larder_base::num::parse_i64;
@@ -64,10 +65,12 @@ fn append(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let value = &args[2];
     let found = find_string(cx, &key)?;
-    let length = if let Some(found) = found {
-        let present = string_length(cx.data.db(&key), Some(found));
+    // A new string is the start of a log, which stays plain. Only a short one is stored as by SET,
+    // because Redis reports another encoding than "raw" for it.
+    let length = if found.is_some() || value.len() > EMBSTR_MAX_BYTES {
+        let present = string_length(cx.data.db(&key), found);
         check_length(cx, present, value.len())?;
-        let found = make_room(cx, &key, Some(found), present + value.len())?;
+        let found = make_room(cx, &key, found, present + value.len())?;
         edit(cx, &key, found, "append", |string| string.append(value))?
     } else {
         store(cx, &key, None, value, "append", ExpiryUpdate::Clear)?;

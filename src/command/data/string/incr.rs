@@ -9,7 +9,7 @@ use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, RW, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
-use crate::data::string::{find_string, store};
+use crate::data::string::{find_string, number_text, store};
 use larder_base::num::long_double::{DecimalAddError, add_decimals};
 use larder_base::num::{IntegerText, parse_i64};
 use larder_hub::pubsub::keyspace_events::EventClass;
@@ -103,7 +103,7 @@ fn add(cx: &mut Cx<'_>, key: &[u8], increment: i64) -> Result<(), Error> {
     let found = find_string(cx, &key)?;
     let now_ms = cx.now_ms;
     let db = cx.data.db(&key);
-    let present = match found.and_then(|found| db.plain_string(found)) {
+    let present = match number_text(db, found) {
         Some(text) => parse_i64(&text).ok_or(Error::NotAnInteger)?,
         None => 0,
     };
@@ -129,7 +129,7 @@ fn incrbyfloat(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let found = find_string(cx, &key)?;
     let db = cx.data.db(&key);
-    let present = found.and_then(|found| db.plain_string(found));
+    let present = number_text(db, found);
     let sum =
         add_decimals(present.as_deref().unwrap_or(b"0"), &args[2]).map_err(
             |error| match error {

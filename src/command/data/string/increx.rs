@@ -11,7 +11,7 @@ use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::expire::GETEX_EXPIRATION;
 use crate::data::string::set_options::{Expiration, parse_expires_at_ms};
-use crate::data::string::{find_string, store};
+use crate::data::string::{find_string, number_text, store};
 use larder_base::num::long_double::{self, LongDouble, ParsedDecimal};
 use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
@@ -247,10 +247,7 @@ fn add<N: Number>(
     let [lower, upper] = options.bounds::<N>()?;
     let expiry = options.expiry(cx.now_ms)?;
     let found = find_string(cx, key)?;
-    let present = match found
-        .and_then(|found| cx.data.db(key).plain_string(found))
-        .map(|text| N::parse(&text))
-    {
+    let present = match number_text(cx.data.db(key), found).map(|text| N::parse(&text)) {
         None => N::ZERO,
         Some(Some(Extended::Finite(present))) => present,
         Some(Some(_)) => return Err(Error::Fixed("ERR value cannot be Infinity")),

@@ -19,6 +19,7 @@ use std::borrow::Cow;
 use crate::core::context::{Cx, WorkerState};
 use crate::core::registry::Command;
 use crate::core::spec::CommandGroup;
+use larder_base::num::DOUBLE_TEXT_MAX;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -91,6 +92,17 @@ pub(crate) fn string_bytes(db: &Db, found: Option<Found>) -> PlainString<'_> {
     found
         .and_then(|found| db.string(found)?.read())
         .unwrap_or(PlainString::Direct(Cow::Borrowed(&[])))
+}
+
+/// The bytes of an entry's string, to be parsed as a number; `None` if it is missing or damaged. A
+/// string that is too long for any number is not expanded, and yields the empty one.
+#[inline]
+fn number_text(db: &Db, found: Option<Found>) -> Option<Cow<'_, [u8]>> {
+    let string = db.string(found?)?;
+    if string.len() >= DOUBLE_TEXT_MAX {
+        return Some(Cow::Borrowed(&[]));
+    }
+    string.plain()
 }
 
 /// The length of an entry's string, or 0 without an entry.
