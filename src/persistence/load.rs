@@ -170,16 +170,18 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
         loaded: Mutex::new(loaded),
         dictionaries,
     };
-    thread::scope(|scope| {
-        for number in 1..config.worker_count() {
-            let builder = thread::Builder::new().name(format!("larder-load-{number}"));
-            // The other threads do the work of one that cannot start.
-            drop(builder.spawn_scoped(scope, || {
-                allocator::use_arena_of_values();
-                while loader.load_next() {}
-            }));
-        }
-        while loader.load_next() {}
+    hub.keyspace.load_snapshot(|| {
+        thread::scope(|scope| {
+            for number in 1..config.worker_count() {
+                let builder = thread::Builder::new().name(format!("larder-load-{number}"));
+                // The other threads do the work of one that cannot start.
+                drop(builder.spawn_scoped(scope, || {
+                    allocator::use_arena_of_values();
+                    while loader.load_next() {}
+                }));
+            }
+            while loader.load_next() {}
+        })
     });
     if is_own && !loader.order.lock().is_complete {
         hub.persistence.status().load.damaged_sections += 1;

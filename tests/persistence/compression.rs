@@ -10,11 +10,13 @@ use std::time::Duration;
 use larder::base::rng::Rng;
 use larder::base::text::counted;
 use larder::persistence::save::SLOTS_FIELD;
+use larder::store::compression::STRING_BYTES_MAX;
 use larder::store::compression::exchange::DICTIONARY_FIELD;
+use support::client::encode;
 use support::compression::NEVER;
 use support::data::{larder, start_loaded, wait_for_info};
 use support::documents::{
-    FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, count, noise, wait_until_compressed,
+    FEW, Kind, SMALL_LIMIT_BYTES, SMALL_SERVER, count, long_page, noise, wait_until_compressed,
 };
 use support::files::directory;
 use support::frame::Frame;
@@ -109,6 +111,81 @@ fn a_full_server_keeps_values_that_do_not_shrink_after_a_restart() {
         "{kept} of {keys} keys\n{}",
         restarted.output()
     );
+}
+
+/// Keys that are written in the order of their expirations fill the expiry index best. A load has
+/// them in another order.
+#[test]
+fn a_full_server_with_a_common_ttl_loses_no_key_in_a_restart() {
+    const BATCH: usize = 500;
+    const KEYS_PER_MS: usize = 10;
+    let (_dir, dir) = directory();
+    let flags = [
+        &NEVER[..],
+        &["--maxmemory", "16mb", "--threads", "1", "--dir", &dir],
+    ]
+    .concat();
+    let mut server = start_loaded(&flags);
+    let mut client = server.connect();
+    let value = "v".repeat(40);
+    let mut numbers = 0..;
+    while count(&mut client, "evicted_keys") == 0 {
+        let mut requests = Vec::new();
+        for number in numbers.by_ref().take(BATCH) {
+            let key = format!("flight:{number:07}");
+            let expires_at_ms = (9_000_000_000_000 + number / KEYS_PER_MS).to_string();
+            requests.extend(encode(&["SET", &key, &value, "PXAT", &expires_at_ms]));
+        }
+        client.send_raw(&requests);
+        for _ in 0..BATCH {
+            client.expect("OK");
+        }
+    }
+    let keys = steady("the number of keys", || client.line("DBSIZE").integer());
+    assert!(server.terminate().success(), "{}", server.output());
+
+    let restarted = start_loaded(&flags);
+    let mut client = restarted.connect();
+    let kept = steady("the number of keys", || client.line("DBSIZE").integer());
+    assert_eq!(kept, keys, "{}", restarted.output());
+}
+
+#[test]
+fn long_strings_keep_their_form_over_a_restart_and_their_bytes_in_a_snapshot() {
+    const LENGTHS: [usize; 4] = [(128 << 10) - 1, 128 << 10, 1 << 20, STRING_BYTES_MAX];
+    const BITMAP_BYTES: i64 = 1 << 20;
+    let (_dir, dir) = directory();
+    let flags = ["--dir", &dir, "--compression", "yes"];
+    let server = start_loaded(&flags);
+    let mut client = server.connect();
+    Kind::Order.write(&mut client, 0..FEW);
+    wait_until_compressed(&mut client, FEW);
+    let text = long_page(0, STRING_BYTES_MAX);
+    for length in LENGTHS {
+        let reply = client.cmd(&["SET", &length.to_string(), &text[..length]]);
+        assert_eq!(reply.text(), "OK");
+    }
+    client.check_all("SETBIT bits 8388607 1 => 0\nBITOP NOT inverse bits => 1048576\nSAVE => OK");
+    let (_other_dir, other_dir) = directory();
+    fs::copy(format!("{dir}/dump.rdb"), format!("{other_dir}/dump.rdb")).expect("a snapshot");
+
+    // The bitmaps take 2 MB of the file, and the plain pages would take more than 3 MB.
+    let file_bytes = stop(server, &dir).len();
+    assert!(file_bytes < 4 << 20, "{file_bytes} bytes");
+    let restarted = start_loaded(&flags);
+    let mut client = restarted.connect();
+    wait_until_compressed(&mut client, FEW + LENGTHS.len());
+    for key in ["bits", "inverse"] {
+        assert!(client.cmd(&["MEMORY", "USAGE", key]).integer() >= BITMAP_BYTES);
+    }
+
+    let from_snapshot = start_loaded(&["--dir", &other_dir]);
+    for mut client in [client, from_snapshot.connect()] {
+        for length in LENGTHS {
+            let value = client.cmd(&["GET", &length.to_string()]).text();
+            assert!(value == text[..length], "{length} bytes differ");
+        }
+    }
 }
 
 fn has_field(snapshot: &[u8], name: &str) -> bool {

@@ -1,12 +1,14 @@
-//! Stores the keys of a snapshot. They may use the overdraft, so all keys of a full server fit
-//! again.
+//! Stores the keys of a snapshot. They may use the overdraft until the indexes are packed, so all
+//! keys of a full server fit again.
 
 use std::borrow::Cow;
+use std::sync::atomic::Ordering::Relaxed;
 
 use crate::capture::records::KeyMeta;
 use crate::db::Db;
 use crate::db::put::NewValue;
 use crate::entry::Metadata;
+use crate::expiry::index::FIRST;
 use crate::key::ShardMap;
 use crate::keyspace::{Keyspace, OutOfMemory};
 
@@ -58,6 +60,38 @@ impl LoadedKey<'_> {
 }
 
 impl Keyspace {
+    /// Runs `load`, which stores all keys of a snapshot. The caller must hold no lock.
+    pub fn load_snapshot(&self, load: impl FnOnce()) {
+        self.ledger.is_loading.store(true, Relaxed);
+        load();
+
+        // Clients write keys about in the order of their expirations, and a snapshot has them in
+        // that of their hashes. So the expiry indexes are larger now than they were before.
+        if self.ledger.budget().is_nearly_full() {
+            for shard in 0..self.shards() {
+                let numbers: Vec<usize> = self.lock(shard).dbs().map(|(db, _)| db).collect();
+                for number in numbers {
+                    self.pack_expiry_index(shard, number);
+                }
+            }
+        }
+        self.ledger.is_loading.store(false, Relaxed);
+    }
+
+    /// Packs one set under each hold of the lock.
+    fn pack_expiry_index(&self, shard: usize, number: usize) {
+        let mut next = Some(FIRST);
+        while let Some(from) = next {
+            let mut guard = self.lock(shard);
+            guard.exact = true;
+            let db = guard.db(number);
+            db.has_changed = true;
+            next = db
+                .expiry
+                .pack(from, |handle| db.table.deadline_ms(handle).unwrap_or(0));
+        }
+    }
+
     /// Stores keys that belong to one shard, under one hold of its lock, and empties the list.
     /// Returns the number of keys for which there is no room.
     pub fn load_keys(&self, shard: usize, keys: &mut Vec<LoadedKey<'_>>, now_ms: u64) -> usize {

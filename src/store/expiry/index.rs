@@ -65,7 +65,8 @@ pub(crate) enum Search {
     Ended,
 }
 
-const FIRST: Bound = (0, Handle::from_bits(0));
+/// The bound of the first set.
+pub(crate) const FIRST: Bound = (0, Handle::from_bits(0));
 const NO_BOUND: Bound = (u64::MAX, Handle::NONE);
 
 impl Default for ExpiryIndex {
@@ -156,15 +157,45 @@ impl ExpiryIndex {
             self.latest_ms = entries.iter().max().map_or(0, |last| last.0);
         }
 
-        // The sets are unsorted, so the median is enough.
         let middle = entries.len() / 2;
-        let upper = *entries.select_nth_unstable(middle).1;
+        self.split(bound, entries, middle);
+    }
+
+    /// Gives a set the `kept` lowest of `entries`, and a new set the others. Returns the new bound.
+    fn split(&mut self, bound: Bound, mut entries: Vec<Bound>, kept: usize) -> Bound {
+        // The sets are unsorted, so a partition is enough.
+        let upper = *entries.select_nth_unstable(kept).1;
         let handles: Vec<Handle> = entries.iter().map(|&(_, handle)| handle).collect();
-        let (low, high) = handles.split_at(middle);
+        let (low, high) = handles.split_at(kept);
+
+        let set = self.sets.get_mut(&bound).expect("the bound has a set");
         self.set_bytes -= set.heap_bytes();
         *set = HandleSet::from_slice(low);
         self.set_bytes += set.heap_bytes();
         self.add_set(upper, high);
+        upper
+    }
+
+    /// Fills the set at `from` with entries of the next one. Returns the place for the next call,
+    /// or `None` at the last set. The first call takes [`FIRST`].
+    ///
+    /// Entries that come out of order leave the sets a third empty, which costs a sixth more.
+    pub(crate) fn pack(&mut self, from: Bound, expiry_of: impl Fn(Handle) -> u64) -> Option<Bound> {
+        let bound = self.bound_of(from);
+        let room = HandleSet::MAX.saturating_sub(self.sets[&bound].len());
+        let (&next, set) = self.sets.range((Excluded(bound), Unbounded)).next()?;
+        if room == 0 {
+            return Some(next);
+        }
+
+        let unfilled = if set.len() > room {
+            let entries = set.iter().map(|other| (expiry_of(other), other)).collect();
+            self.split(next, entries, room)
+        } else {
+            bound
+        };
+        self.merge_into(bound, next);
+        Some(unfilled)
     }
 
     /// Removes an entry. `expires_at_ms` must be the expiration with which it was inserted.
@@ -466,7 +497,7 @@ impl ExpiryIndex {
 
 #[cfg(test)]
 mod tests {
-    use super::ExpiryIndex;
+    use super::{ExpiryIndex, FIRST};
     use crate::memory::arena::Handle;
     use larder_base::rng::Rng;
 
@@ -564,6 +595,24 @@ mod tests {
         }
         expiry.take_expired(999, 64, &mut Vec::new(), unread);
         assert!(expiry.first_set(999).is_none());
+    }
+
+    #[test]
+    fn packing_fills_the_sets_of_entries_that_came_out_of_order() {
+        const ENTRIES: u32 = 50_000;
+        let expiry_of = |handle: Handle| u64::from(handle.bits() * 7919 % ENTRIES / 50);
+        let mut expiry = ExpiryIndex::default();
+        for handle in (0..ENTRIES).map(Handle::from_bits) {
+            expiry.insert(expiry_of(handle), handle, expiry_of);
+        }
+
+        let mut next = Some(FIRST);
+        while let Some(from) = next {
+            next = expiry.pack(from, expiry_of);
+        }
+        expiry.validate(expiry_of);
+        assert_eq!(expiry.entries(), ENTRIES as usize);
+        assert!(expiry.bytes() < ENTRIES as usize * 33 / 10);
     }
 
     #[test]

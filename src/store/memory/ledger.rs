@@ -4,8 +4,8 @@
 //! The accounts are separate atomics. A race may misjudge one step of eviction, which the next
 //! write or tick corrects.
 
-use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI64};
 
 use larder_base::budget::{Budget, Situation, UNLIMITED};
 use larder_base::limits::READ_BYTES;
@@ -38,6 +38,8 @@ pub struct Ledger {
     /// Maintenance still evicts this much, but not below `drain_goal`.
     drain: AtomicI64,
     drain_goal: AtomicI64,
+    /// A snapshot is being loaded. Its excess may go away at its end, so nothing drains it.
+    pub(crate) is_loading: AtomicBool,
 }
 
 impl Ledger {
@@ -187,6 +189,10 @@ impl Ledger {
     /// The bytes that maintenance should free now; 0 or less for none.
     pub(crate) fn due_bytes(&self) -> i64 {
         let budget = self.budget();
+        if self.is_loading.load(Relaxed) {
+            return budget.data - budget.data_max();
+        }
+
         // The growth of copies is drained by the timer, which knows whose debt it is.
         let max = if budget.copies == 0 {
             budget.level.min(budget.data_max())
