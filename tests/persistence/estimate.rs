@@ -10,7 +10,7 @@ use larder::store::capture::records::{KeyMeta, RecordBuffer};
 use larder::store::value::ValueRef;
 use larder::store::value::rdb::{self, Dialect};
 use support::data::{larder, pipeline};
-use support::documents::{Kind, count, info, noise, wait_until_compressed};
+use support::documents::{Kind, count, info, long_page, noise, wait_until_compressed};
 use support::program::larder_path;
 use support::server::{Server, reserve_port, wait_until};
 use support::tool::{self, Finished};
@@ -242,6 +242,33 @@ fn values_that_are_not_read_give_only_an_upper_bound() {
         "{}",
         output.all()
     );
+}
+
+#[test]
+fn a_few_long_strings_shrink_and_those_that_are_too_long_are_named() {
+    const MEGABYTE: usize = 1 << 20;
+    let dir = TempDir::new().expect("a directory");
+    let dir = dir.path().to_str().expect("UTF-8");
+    let Some(redis) = Server::start_redis(&["--dir", dir]) else {
+        return;
+    };
+    let mut client = redis.connect();
+    let page = long_page(0, 2 * MEGABYTE);
+    for number in 0..6 {
+        let reply = client.cmd(&["SET", &format!("page:{number}"), &page]);
+        assert_eq!(reply.text(), "OK");
+    }
+    assert_eq!(client.cmd(&["SET", "huge", &page.repeat(2)]).text(), "OK");
+    client.check("SAVE", "OK");
+
+    for source in [url(redis.address()), format!("{dir}/dump.rdb")] {
+        let output = estimate(&[&source]);
+        let megabytes = |words| bytes_after(&output, words) / MEGABYTE as f64;
+        let too_long = megabytes("\nAbout ");
+        assert!((4.0..6.0).contains(&too_long), "{}", output.all());
+        // The pages have 12 MB.
+        assert!(megabytes(" about ") - too_long < 6.0, "{}", output.all());
+    }
 }
 
 #[test]

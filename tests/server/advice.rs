@@ -332,6 +332,18 @@ fn advise_says_which_memory_does_not_shrink_and_warns_of_mixed_users() {
 }
 
 #[test]
+fn advise_finds_one_string_that_is_too_long_among_many_keys() {
+    let server = Server::start(&["--maxmemory", "64mb", "--compression", "yes"]);
+    let mut client = server.connect();
+    client.check("DEBUG POPULATE 20000", "OK");
+    client.check("SETRANGE huge 29999999 x", "30000000");
+    wait_until("the string is found", || {
+        advise(&server, &[]).contains("strings of more than 2 MB")
+    });
+    assert!(!advise(&server, &[]).contains("large collections"));
+}
+
+#[test]
 fn advise_suggests_rules_that_the_server_accepts() {
     let server = Server::start(&[]);
     let mut client = server.connect();

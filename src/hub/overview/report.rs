@@ -86,6 +86,7 @@ pub enum Gain {
     Limited {
         used_bytes: u64,
         large_bytes: u64,
+        long_bytes: u64,
         random_bytes: u64,
         exempt_bytes: u64,
     },

@@ -91,12 +91,14 @@ fn estimate(keyspace: &Keyspace, is_off: bool) -> Gain {
     }
     let Obstacles {
         large_bytes,
+        long_bytes,
         random_bytes,
         exempt_bytes,
     } = keyspace.compression_obstacles();
     Gain::Limited {
         used_bytes: keyspace.counted_bytes(),
         large_bytes,
+        long_bytes,
         random_bytes,
         exempt_bytes,
     }
@@ -118,8 +120,9 @@ pub(crate) fn mixes_users(hub: &Hub) -> bool {
 /// Adds the sentences on the memory that does not shrink, on exempt values that are still
 /// compressed, and on users.
 pub(crate) fn add_warnings(advice: &mut Advice, nodes: impl Iterator<Item = Storage> + Clone) {
-    const REASONS: [&str; 3] = [
-        "large collections, long values or other types. Only strings and hashes of up to 128 KB are compressed, and no hash with field TTLs or more than 32 fields.",
+    const REASONS: [&str; 4] = [
+        "large collections or other types. Only strings and hashes are compressed, and no hash with field TTLs, more than 32 fields or more than 128 KB.",
+        "strings of more than 2 MB, which are too long to be compressed.",
         "values that the client has compressed or encrypted. Larder gains more if the client sends them plain; the guide to compression names the settings.",
         "keys that a rule with `COMPRESS no` exempts.",
     ];
@@ -129,6 +132,7 @@ pub(crate) fn add_warnings(advice: &mut Advice, nodes: impl Iterator<Item = Stor
         let Gain::Limited {
             used_bytes,
             large_bytes,
+            long_bytes,
             random_bytes,
             exempt_bytes,
         } = node.gain
@@ -136,9 +140,9 @@ pub(crate) fn add_warnings(advice: &mut Advice, nodes: impl Iterator<Item = Stor
             continue;
         };
         all_bytes += used_bytes as f64;
-        for (sum, bytes) in sums
-            .iter_mut()
-            .zip([large_bytes, random_bytes, exempt_bytes])
+        for (sum, bytes) in
+            sums.iter_mut()
+                .zip([large_bytes, long_bytes, random_bytes, exempt_bytes])
         {
             *sum += bytes.min(used_bytes) as f64;
         }

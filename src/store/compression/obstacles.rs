@@ -3,9 +3,10 @@
 use super::codec::STRING_BYTES_MAX;
 use super::compressor::PLAIN_BYTES_MIN;
 use super::sweep::plain_bytes;
-use crate::db::Db;
+use crate::db::{Db, StoredString};
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use crate::memory::arena::Handle;
+use crate::memory::object::COMPRESSIBLE_BYTES_MAX;
 use larder_base::rng::Rng;
 
 /// The steps for all shards together. Each draws entries of about these bytes under one hold of a
@@ -15,12 +16,15 @@ const STEP_BYTES: usize = 64 * 1024;
 const DRAWS_MIN: usize = 8;
 const DRAWS_MAX: usize = 512;
 
+const _: () = assert!(COMPRESSIBLE_BYTES_MAX == STRING_BYTES_MAX);
+
 /// The memory that compression cannot reduce, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Obstacles {
-    /// Lists, sets, sorted sets, streams, hashes with field TTLs or many fields, and values of more
-    /// than 128 KB.
+    /// Lists, sets, sorted sets, streams, and hashes that are large or have field TTLs.
     pub large_bytes: u64,
+    /// Strings of more than [`STRING_BYTES_MAX`].
+    pub long_bytes: u64,
     /// Plain values that look like random bytes.
     pub random_bytes: u64,
     /// Keys with `COMPRESS no`.
@@ -40,21 +44,24 @@ fn looks_random(value: &[u8]) -> bool {
 
 impl Obstacles {
     /// Adds a drawn entry, which stands for `weight` entries. Returns their memory, or 0 if they
-    /// are large.
+    /// are large or too long.
     fn add(&mut self, db: &Db, handle: Handle, weight: f64) -> u64 {
         let table = &db.table;
+        let length = table.string(handle).map_or(0, StoredString::len);
+        if length > STRING_BYTES_MAX {
+            return 0;
+        }
+
         let bytes = (table.footprint(handle) as f64 * weight) as u64;
         if db.compressor.is_exempt(table.key(handle)) {
             self.exempt_bytes += bytes;
         } else if table.compressed(handle).is_none() {
             match plain_bytes(table, handle, &mut Vec::new()) {
-                Some(plain) if plain.len() < PLAIN_BYTES_MIN => {}
-                Some(plain) if plain.len() <= STRING_BYTES_MAX => {
-                    if looks_random(plain) {
-                        self.random_bytes += bytes;
-                    }
+                Some(plain) if plain.len() >= PLAIN_BYTES_MIN && looks_random(plain) => {
+                    self.random_bytes += bytes;
                 }
-                _ => return 0,
+                Some(_) => {}
+                None => return 0,
             }
         }
         bytes
@@ -69,6 +76,7 @@ impl Keyspace {
         let steps = STEPS.div_ceil(self.shards());
         let mut all_bytes = 0;
         let mut small_bytes = 0;
+        let mut long_bytes = 0;
         for number in (0..self.shards()).cycle().take(steps * self.shards()) {
             let Some(shard) = self.try_lock_for(number, BACKGROUND_LOCK_WAIT) else {
                 continue;
@@ -84,14 +92,18 @@ impl Keyspace {
                         .used_bytes()
                         .saturating_sub(db.reusable_bytes() + db.overhead_bytes())
                         / steps;
+                    long_bytes += db.table.objects.too_long_bytes() / steps;
                 }
                 for handle in drawn {
                     small_bytes += obstacles.add(db, handle, weight);
                 }
             }
         }
-        // A sample of keys would miss a few huge collections, so they are what remains.
-        obstacles.large_bytes = (all_bytes as u64).saturating_sub(small_bytes);
+        // A sample of keys would miss a few huge values. So the strings among them are counted
+        // exactly, and the collections are what remains.
+        obstacles.long_bytes = long_bytes as u64;
+        obstacles.large_bytes =
+            (all_bytes as u64).saturating_sub(small_bytes + obstacles.long_bytes);
         obstacles
     }
 }

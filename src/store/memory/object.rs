@@ -6,6 +6,9 @@ use crate::memory::size_class::{allocated_bytes, size_class};
 use crate::value::Value;
 use crate::value::relocator::{Paused, Relocator};
 
+/// The table counts the memory of longer strings, which are never compressed.
+pub(crate) const COMPRESSIBLE_BYTES_MAX: usize = 2 << 20;
+
 /// A value, together with its key if that is too long for the entry.
 #[derive(Debug)]
 pub(crate) struct Object {
@@ -24,6 +27,15 @@ impl Object {
         key + match &self.value {
             Value::Str(bytes) => allocated_bytes(bytes.len() + self.spare_bytes),
             value => value.heap_bytes(),
+        }
+    }
+
+    /// The memory of a string that is too long for compression; 0 for any other object.
+    #[inline]
+    fn too_long_bytes(&self) -> usize {
+        match &self.value {
+            Value::Str(bytes) if bytes.len() > COMPRESSIBLE_BYTES_MAX => self.heap_bytes(),
+            _ => 0,
         }
     }
 
@@ -137,6 +149,8 @@ pub(crate) struct ObjectTable {
     next_number: u32,
     /// Heap memory of the objects and the pages.
     bytes: usize,
+    /// The part of that in strings that are too long for compression.
+    too_long_bytes: usize,
 }
 
 impl ObjectTable {
@@ -145,9 +159,15 @@ impl ObjectTable {
         self.bytes
     }
 
+    /// The part of [`Self::bytes`] in strings that are too long for compression.
+    pub(crate) fn too_long_bytes(&self) -> usize {
+        self.too_long_bytes
+    }
+
     /// Stores an object and returns its number.
     pub(crate) fn insert(&mut self, object: Object) -> u32 {
         self.bytes += object.heap_bytes();
+        self.too_long_bytes += object.too_long_bytes();
         let number = match self.vacant.pop() {
             Some(number) => number,
             None => {
@@ -179,6 +199,7 @@ impl ObjectTable {
             self.bytes -= std::mem::take(page).heap_bytes();
         }
         self.bytes -= object.heap_bytes();
+        self.too_long_bytes -= object.too_long_bytes();
         self.vacant.push(number);
         Some(object)
     }
@@ -194,7 +215,9 @@ impl ObjectTable {
         let page = self.pages.get_mut(number as usize / PAGE_OBJECTS)?;
         let object = page.place_mut(number)?.as_mut()?;
         let before = object.heap_bytes();
+        self.too_long_bytes -= object.too_long_bytes();
         let result = edit(object);
+        self.too_long_bytes += object.too_long_bytes();
         let after = object.heap_bytes();
         self.bytes = self.bytes + after - before;
         Some((result, before, after))
@@ -255,6 +278,8 @@ impl ObjectTable {
             (held.len(), self.next_number as usize - self.vacant.len()),
             (entries, entries)
         );
+        let too_long_bytes: usize = held.iter().map(|object| object.too_long_bytes()).sum();
+        assert_eq!(too_long_bytes, self.too_long_bytes);
         let page_bytes: usize = self.pages.iter().map(Page::heap_bytes).sum();
         assert_eq!(
             held.iter().map(|object| object.heap_bytes()).sum::<usize>() + page_bytes,

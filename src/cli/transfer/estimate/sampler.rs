@@ -20,6 +20,7 @@ use larder_client::connection::{ServerConnection, text_of};
 use larder_client::endpoint::ServerTarget;
 use larder_client::topology::Topology;
 use larder_persistence::redis::follow::keys::{FetchedValue, VALUE_COMMANDS, strings_of};
+use larder_store::compression::STRING_BYTES_MAX;
 use larder_store::value::Thresholds;
 
 /// The bounds of the rate, for all servers together.
@@ -33,8 +34,9 @@ const BATCH_BYTES: u64 = 64 << 10;
 /// A cluster is scanned slot by slot, so its sample is not random if one hash tag has more than
 /// this part of it.
 const TAG_SHARE_MAX: f64 = 0.05;
-/// A larger value is not read, because its DUMP would delay the source's clients.
-const VALUE_BYTES_MAX: u64 = 1 << 20;
+/// A larger value is not read, because its DUMP would delay the source's clients. The longest string
+/// that is compressed takes less, also with the rounding of the source's allocator.
+const VALUE_BYTES_MAX: u64 = STRING_BYTES_MAX as u64 * 3 / 2;
 /// The elements from which MEMORY USAGE first estimates a value, which may be too large to visit
 /// all. With its default of 5, Valkey and Redis 7 miss the one long field of a hash, or multiply
 /// it.

@@ -9,12 +9,12 @@ use larder_rdb::skipped::SkippedKeys;
 use larder_rdb::value_dump;
 use larder_store::capture::load::LoadedKey;
 use larder_store::capture::records::KeyMeta;
-use larder_store::compression::Mode;
+use larder_store::compression::{Mode, STRING_BYTES_MAX};
 use larder_store::db::put::NewValue;
 use larder_store::eviction::policy::Policy;
 use larder_store::key::ShardMap;
 use larder_store::keyspace::Keyspace;
-use larder_store::value::Thresholds;
+use larder_store::value::{Thresholds, Value};
 
 /// The plain bytes of one round. Each round ends with a training.
 const ROUND_BYTES: usize = 32 << 20;
@@ -47,6 +47,8 @@ pub(super) struct Tally {
     pub squared_bytes: f64,
     /// The part of `bytes` that is only the size at the source.
     pub unread_bytes: f64,
+    /// The part of `bytes` in values that are too long for compression.
+    pub long_bytes: f64,
 }
 
 /// The result for all keys that were added.
@@ -65,8 +67,8 @@ pub(super) struct Scale {
     keyspace: Keyspace,
     thresholds: Thresholds,
     now_ms: u64,
-    /// The keys of this round.
-    round: Vec<SampledKey>,
+    /// The keys of this round, and whether each is too long for compression.
+    round: Vec<(SampledKey, bool)>,
     round_bytes: usize,
     measured: Measured,
 }
@@ -95,7 +97,7 @@ impl Scale {
     pub(super) fn add_unread(&mut self, key: &SampledKey) {
         self.measured.plain_bytes += key.source_bytes;
         self.measured
-            .count(key, key.source_bytes as f64)
+            .count(key, key.source_bytes as f64, true)
             .unread_bytes += key.source_bytes as f64;
     }
 
@@ -107,6 +109,12 @@ impl Scale {
         else {
             return self.skip("a type that Larder lacks");
         };
+        let plain_bytes = match &value {
+            Value::Str(string) => string.len(),
+            collection => collection.heap_bytes(),
+        };
+        let is_too_long = plain_bytes > STRING_BYTES_MAX;
+
         let meta = KeyMeta {
             expires_at_ms: fetched.expires_at_ms,
             attributes,
@@ -122,7 +130,7 @@ impl Scale {
         if self.keyspace.load_keys(0, &mut vec![loaded], self.now_ms) > 0 {
             return self.skip("too large");
         }
-        self.round.push(key);
+        self.round.push((key, is_too_long));
         if self.round_bytes >= ROUND_BYTES {
             self.end_round();
         }
@@ -139,7 +147,7 @@ impl Scale {
         self.measured.plain_bytes += std::mem::take(&mut self.round_bytes) as u64;
         let mut shard = self.keyspace.lock(0);
         let mut sizes = Vec::new();
-        for key in &self.round {
+        for (key, _) in &self.round {
             let db = shard.db(key.db as usize);
             let found = db.peek(&self.keyspace.shard_map().key(&key.name));
             sizes.push(found.map_or(0, |found| db.entry_bytes(found)));
@@ -151,8 +159,9 @@ impl Scale {
             .sum();
         let overhead_bytes =
             all_bytes.saturating_sub(sizes.iter().sum()) as f64 / sizes.len() as f64;
-        for (key, bytes) in self.round.drain(..).zip(sizes) {
-            self.measured.count(&key, bytes as f64 + overhead_bytes);
+        for ((key, is_too_long), bytes) in self.round.drain(..).zip(sizes) {
+            self.measured
+                .count(&key, bytes as f64 + overhead_bytes, is_too_long);
         }
         for db in 0..DATABASES_MAX {
             shard.take_db(db);
@@ -161,7 +170,7 @@ impl Scale {
 }
 
 impl Measured {
-    fn count(&mut self, key: &SampledKey, bytes: f64) -> &mut Tally {
+    fn count(&mut self, key: &SampledKey, bytes: f64, is_too_long: bool) -> &mut Tally {
         let mut group = Group {
             stratum: key.stratum,
             prefix: Some(prefix_of(&key.name).to_vec()),
@@ -173,6 +182,9 @@ impl Measured {
         tally.keys += 1;
         tally.source_bytes += key.source_bytes as f64;
         tally.bytes += bytes;
+        if is_too_long {
+            tally.long_bytes += bytes;
+        }
         tally.squared_bytes += bytes * bytes;
         tally
     }

@@ -8,6 +8,7 @@ use anyhow::bail;
 use super::scale::{Measured, Tally};
 use crate::table::Table;
 use larder_base::text::{count, counted, printable, size};
+use larder_store::compression::STRING_BYTES_MAX;
 
 /// With less data, the fixed memory of a server and its dictionary would decide the result.
 const PLAIN_BYTES_MIN: u64 = 4 << 20;
@@ -49,6 +50,7 @@ struct Row {
     source_bytes: f64,
     bytes: f64,
     unread_bytes: f64,
+    long_bytes: f64,
     variance: f64,
 }
 
@@ -67,6 +69,7 @@ impl Row {
             source_bytes: weight * tally.source_bytes,
             bytes: weight * tally.bytes,
             unread_bytes: weight * tally.unread_bytes,
+            long_bytes: weight * tally.long_bytes,
             variance: weight * (weight - 1.0) * tally.squared_bytes,
         }
     }
@@ -76,6 +79,7 @@ impl Row {
         self.source_bytes += other.source_bytes;
         self.bytes += other.bytes;
         self.unread_bytes += other.unread_bytes;
+        self.long_bytes += other.long_bytes;
         self.variance += other.variance;
     }
 
@@ -151,6 +155,13 @@ impl Sample {
              In a cluster, each replica takes as much again.\n",
             table.text()
         );
+        if total.long_bytes > 0.0 {
+            text += &format!(
+                "About {} of the estimate is in values of more than {}, which are too long to be compressed.\n",
+                size(total.long_bytes as u64),
+                size(STRING_BYTES_MAX as u64)
+            );
+        }
         let missed_bytes = self.source_bytes as f64 - total.source_bytes;
         if !self.is_whole() && missed_bytes > UNMEASURED_SHARE_MAX * total.bytes {
             text += &format!(
@@ -255,6 +266,7 @@ mod tests {
                 bytes,
                 squared_bytes: bytes * each_bytes,
                 unread_bytes: 0.0,
+                long_bytes: 0.0,
             };
             measured.groups.insert(
                 Group {
