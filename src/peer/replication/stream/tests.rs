@@ -9,6 +9,7 @@ use crate::replication::changesets::{changes, parts};
 use larder_base::clock::RunTime;
 use larder_base::slot::{Slot, slot_of};
 use larder_cluster::slot_set::SlotSet;
+use larder_store::compression::{Mode, STRING_BYTES_MAX};
 use larder_store::db::{ExpiryUpdate, NewString};
 use larder_store::eviction::policy::Policy;
 use larder_store::key::ShardMap;
@@ -62,6 +63,11 @@ impl Scene {
 
     /// Writes a key and seals the changeset. Returns its number.
     fn write(&mut self, key: &str, length: usize) -> u64 {
+        self.set(key, length);
+        self.keyspace.lock(0).seal().expect("a change").number
+    }
+
+    fn set(&mut self, key: &str, length: usize) {
         let key = self.keyspace.shard_map().key(key.as_bytes());
         let value = vec![b'v'; length];
         let mut shard = self.keyspace.lock(0);
@@ -73,7 +79,6 @@ impl Scene {
         };
         db.set_string(&key, found, value, ExpiryUpdate::Clear, 0)
             .expect("room");
-        shard.seal().expect("a change").number
     }
 
     fn sealed(&self) -> u64 {
@@ -240,6 +245,64 @@ fn long_changesets_are_split_and_wait_for_acknowledgements() {
         assert!(lengths.iter().all(|length| *length <= MESSAGE_BYTES + 100));
     }
     assert_eq!(scene.acknowledge(), Some(changeset));
+}
+
+/// Sends the rest of an atomic batch, whose messages must have no dictionary. The next message
+/// must have the stored bytes of the replica's dictionary.
+fn expect_dictionary_after(scene: &mut Scene, changeset: u64) {
+    assert_ne!(scene.applied, Some(changeset));
+    while scene.applied != Some(changeset) {
+        scene.acknowledge();
+        assert!(scene.send(false).is_some());
+        assert_eq!(scene.stream.dictionary, None);
+    }
+
+    scene.acknowledge();
+    let next = scene.write("a", STRING_BYTES_MAX);
+    assert!(scene.send(false).is_some_and(|length| length < 1_000));
+    assert_eq!(scene.applied, Some(next));
+    assert_eq!(scene.stream.dictionary, scene.keyspace.dictionary_name());
+}
+
+#[test]
+fn the_dictionary_does_not_change_within_a_split_changeset() {
+    let mut scene = Scene::new();
+    scene.keyspace.set_compression(Mode::Always);
+    let changeset = scene.write("a", STRING_BYTES_MAX);
+    assert!(scene.send(false).is_some());
+
+    scene.stream.replica_dictionary = scene.keyspace.dictionary_name();
+    expect_dictionary_after(&mut scene, changeset);
+}
+
+#[test]
+fn the_dictionary_does_not_change_between_the_changesets_of_an_atomic_batch() {
+    let mut scene = Scene::new();
+    scene.keyspace.set_compression(Mode::Always);
+    // These strings stay plain, and each fills a changeset.
+    scene.set("{a}1", STRING_BYTES_MAX + 1);
+    scene.write("{a}2", STRING_BYTES_MAX + 1);
+    while scene.send(false).is_some() {
+        scene.acknowledge();
+    }
+
+    scene.stream.replica_dictionary = scene.keyspace.dictionary_name();
+    let last = scene.keyspace.lock(0).seal().expect("the other key").number;
+    expect_dictionary_after(&mut scene, last);
+}
+
+/// The replica forgets what it has named when a stream opens.
+#[test]
+fn a_new_stream_begins_with_plain_values() {
+    let mut scene = Scene::new();
+    scene.keyspace.set_compression(Mode::Always);
+    scene.stream.replica_dictionary = scene.keyspace.dictionary_name();
+    scene.write("a", 10_000);
+    assert!(scene.send(true).is_some_and(|length| length < 1_000));
+
+    scene.reopen();
+    assert!(scene.send(false).is_some_and(|length| length > 10_000));
+    assert_eq!(scene.stream.dictionary, None);
 }
 
 #[test]

@@ -1,19 +1,23 @@
 //! Tests of compression within one keyspace. The model of the store and the random tests of
 //! transfers compress, too.
 
+mod offers;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::codec::{BLOCK_BYTES_MAX, Encoder};
+use super::codec::{BLOCK_BYTES_MAX, Encoder, STRING_BYTES_MAX};
 use super::exchange::Dictionaries;
 use super::sample::{Sample, TRAINING_BYTES};
 use super::training::{DICTIONARY_BYTES, train};
+use super::values::{DetachedValue, Head};
 use super::{Mode, State};
 use crate::db::ExpiryUpdate;
 use crate::db::PlainString;
 use crate::eviction::policy::Policy;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, PendingWork};
 use crate::transfer::tests::{START_MS, keyspace, set};
+use crate::value::Value;
 use larder_base::rng::Rng;
 use larder_base::rules::definition::parse_lines;
 use larder_base::rules::lookup::{Rule, RuleSet};
@@ -123,15 +127,112 @@ fn strings_of_all_lengths_survive() {
         65_791,
         65_792,
         BLOCK_BYTES_MAX,
+        BLOCK_BYTES_MAX + 1,
+        BLOCK_BYTES_MAX + 2,
+        2 * (BLOCK_BYTES_MAX + 1),
+        STRING_BYTES_MAX - 1,
+        STRING_BYTES_MAX,
     ] {
         let repeated: Vec<u8> = (0..).flat_map(session).take(length).collect();
         for plain in [repeated, vec![0; length], random_bytes(1, length)] {
-            let block = encoder.compress(&plain).expect("it has one block");
+            let mut block = encoder.compress(&plain).expect("it is not too long");
             let mut out = b"before".to_vec();
             assert!(encoder.dictionary.expand(block.content(), length, &mut out));
             assert!(out == [b"before", &plain[..]].concat(), "{length} bytes");
+
+            // Another node gets the same bytes behind their head.
+            let payload = block.with_head(&string_head(length).encode());
+            let value = DetachedValue::parse(payload, &encoder.dictionary).expect("a valid head");
+            assert!(matches!(value.expand(), Some(Value::Str(bytes)) if bytes == plain));
         }
     }
+}
+
+fn string_head(plain_bytes: usize) -> Head {
+    Head {
+        plain_bytes,
+        dictionary: 0,
+        is_object: false,
+        is_hash: false,
+    }
+}
+
+#[test]
+fn a_long_string_of_another_length_than_its_head_has_is_unreadable() {
+    const LENGTH: usize = 2 * BLOCK_BYTES_MAX;
+    let encoder = Encoder::new(&[], 0, &Arc::default(), 0).expect("a dictionary may be empty");
+    let block = encoder.compress(&vec![7; LENGTH]).expect("memory");
+    let content = block.content();
+
+    let truncated = &content[..content.len() - 1];
+    let twice = content.repeat(2);
+    for (content, length) in [
+        (content, LENGTH - 1),
+        (content, LENGTH + 1),
+        (content, BLOCK_BYTES_MAX),
+        (truncated, LENGTH),
+        (&twice[..], LENGTH),
+    ] {
+        let mut out = b"before".to_vec();
+        assert!(!encoder.dictionary.expand(content, length, &mut out));
+        assert_eq!(out, b"before");
+    }
+}
+
+#[test]
+fn a_head_keeps_its_fields() {
+    let fields = |head: Head| {
+        let flags = [head.is_object, head.is_hash];
+        (head.plain_bytes, head.dictionary, flags)
+    };
+    for plain_bytes in [
+        0,
+        1,
+        BLOCK_BYTES_MAX,
+        BLOCK_BYTES_MAX + 1,
+        STRING_BYTES_MAX - 1,
+        STRING_BYTES_MAX,
+    ] {
+        for bits in 0..32u8 {
+            let head = Head {
+                plain_bytes,
+                dictionary: bits >> 2,
+                is_object: bits & 1 != 0,
+                is_hash: bits & 2 != 0,
+            };
+            let bytes = head.encode();
+            assert_eq!(bytes.len(), 3 + usize::from(plain_bytes > BLOCK_BYTES_MAX));
+            assert!(Head::split_off(&bytes[..bytes.len() - 1]).is_none());
+
+            let payload = [&bytes[..], b"rest"].concat();
+            let (decoded, rest) = Head::decode(&payload);
+            assert_eq!((fields(decoded), rest), (fields(head), &b"rest"[..]));
+        }
+    }
+}
+
+#[test]
+fn a_payload_from_outside_gets_the_local_number_and_must_be_within_the_bounds() {
+    let encoder = Encoder::new(&[], 5, &Arc::default(), 0).expect("a dictionary may be empty");
+    let number = |head: Head, content_bytes: usize| {
+        let payload = [head.encode().to_vec(), vec![0; content_bytes]].concat();
+        DetachedValue::parse(&payload, &encoder.dictionary).map(|value| value.head.dictionary)
+    };
+    let hash_head = |plain_bytes| Head {
+        is_hash: true,
+        ..string_head(plain_bytes)
+    };
+    let object_head = Head {
+        is_object: true,
+        ..string_head(100)
+    };
+
+    assert_eq!(number(string_head(STRING_BYTES_MAX), 4), Some(5));
+    assert_eq!(number(hash_head(BLOCK_BYTES_MAX), 4), Some(5));
+    assert_eq!(number(string_head(STRING_BYTES_MAX + 1), 4), None);
+    assert_eq!(number(hash_head(BLOCK_BYTES_MAX + 1), 4), None);
+    assert_eq!(number(string_head(100), 1_000), None);
+    assert_eq!(number(object_head, 4), None);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::compression::{DictionaryName, Mode};
 use crate::db::ExpiryUpdate;
 use crate::db::collections::{EditOutcome, KeyOutcome};
 use crate::entry::INLINE_KEY_MAX;
@@ -18,7 +19,7 @@ use crate::keyspace::{Keyspace, PendingWork};
 use crate::local_slot::LocalSlot;
 use crate::memory::defrag::Defragmenter;
 use crate::shard_set::ShardSet;
-use crate::tests::{each_seed, half_or_all};
+use crate::tests::{each_seed, half_or_all, is_compressed_seed, stir_compression};
 use crate::transfer::changeset::{Changeset, ChangesetReader};
 use crate::transfer::export::SlotExport;
 use crate::transfer::incoming::IncomingSlots;
@@ -30,7 +31,7 @@ use crate::transfer::tests::large::{change_elements, source, write_queues};
 use crate::transfer::tests::writes::{any_key, change_key};
 use crate::transfer::tests::{
     Entries, MIGRATING, OWN, START_MS, deliver, drain, each_shard, entries, flush, keyspace,
-    migrating_slots, send_all, set,
+    migrating_slots, send_all, set, stored_records, take_dictionary,
 };
 use crate::value::set::Set;
 use crate::value::{Thresholds, ValueType};
@@ -40,9 +41,11 @@ use larder_base::slot::{Slot, slot_of};
 /// A node that replicates the slots of [`MIGRATING`], and the next changeset for it from each
 /// shard.
 struct Replica {
-    keyspace: Keyspace,
+    keyspace: Arc<Keyspace>,
     incoming: IncomingSlots,
     next_changesets: Vec<Option<u64>>,
+    /// Number of the records of the log that have arrived with stored bytes.
+    stored_records: usize,
 }
 
 impl Replica {
@@ -69,6 +72,7 @@ impl Replica {
             keyspace: copy.keyspace,
             incoming: copy.incoming,
             next_changesets,
+            stored_records: 0,
         }
     }
 
@@ -91,9 +95,10 @@ impl Replica {
                 };
                 let mut records = Vec::new();
                 for changeset in &changesets {
-                    let wanted = changes(changeset)
-                        .into_iter()
-                        .filter(|(slot, _)| is_wanted(*slot));
+                    let wanted =
+                        changes_for(changeset, name_of(&self.incoming), primary.shard_map())
+                            .into_iter()
+                            .filter(|(slot, _)| is_wanted(*slot));
                     for (_, record) in wanted {
                         records.extend(record);
                     }
@@ -101,6 +106,7 @@ impl Replica {
                 deliver(&mut self.incoming, &self.keyspace, &records, now_ms)
                     .expect("the records are valid");
                 bytes += records.len();
+                self.stored_records += stored_records(&records);
                 let next = changesets
                     .last()
                     .map_or(number, |changeset| changeset.number + 1);
@@ -144,9 +150,23 @@ impl Replica {
     }
 }
 
-/// The records of a changeset with their slots, read one at a time.
+/// The dictionary whose stored bytes a replica takes.
+fn name_of(incoming: &IncomingSlots) -> Option<DictionaryName> {
+    Some(incoming.dictionary.as_ref()?.name)
+}
+
+/// As [`changes_for`], for a replica without a dictionary, in database 0.
 fn changes(changeset: &Arc<Changeset>) -> Vec<(LocalSlot, Vec<u8>)> {
-    let mut reader = ChangesetReader::new(Arc::clone(changeset), None, &ShardMap::new(0));
+    changes_for(changeset, None, &ShardMap::new(0))
+}
+
+/// The records of a changeset with their slots, read one at a time.
+pub(super) fn changes_for(
+    changeset: &Arc<Changeset>,
+    dictionary: Option<DictionaryName>,
+    shard_map: &ShardMap,
+) -> Vec<(LocalSlot, Vec<u8>)> {
+    let mut reader = ChangesetReader::new(Arc::clone(changeset), dictionary, shard_map);
     let mut changes = Vec::new();
     let mut put = |slot, record: &[u8]| {
         assert!(
@@ -164,24 +184,31 @@ fn changes(changeset: &Arc<Changeset>) -> Vec<(LocalSlot, Vec<u8>)> {
 /// A first copy in progress.
 struct Copying {
     export: SlotExport,
-    keyspace: Keyspace,
+    keyspace: Arc<Keyspace>,
     incoming: IncomingSlots,
 }
 
 impl Copying {
     fn begin(primary: &Keyspace, seed: u64) -> Self {
         let slots = migrating_slots();
-        let keyspace = keyspace(seed as u32 % 3, Policy::AllkeysLru, seed);
+        let keyspace = Arc::new(keyspace(seed as u32 % 3, Policy::AllkeysLru, seed));
         keyspace.set_replica_slots(slots.iter().copied(), true);
+        if primary.dictionary_name().is_some() {
+            take_dictionary(&keyspace, primary);
+        }
+
+        let mut incoming = IncomingSlots::begin(&keyspace, &slots);
+        incoming.dictionary = keyspace.dictionary();
         Self {
             export: SlotExport::begin(primary, &slots).expect("no migration is in progress"),
-            incoming: IncomingSlots::begin(&keyspace, &slots),
+            incoming,
             keyspace,
         }
     }
 
     fn step(&mut self, primary: &Keyspace, now_ms: u64) {
         let mut buffer = SendBuffer::default();
+        buffer.dictionary = name_of(&self.incoming);
         self.export.scan_step(primary, now_ms, &mut buffer);
         self.export.dirty_keys_step(primary, now_ms, &mut buffer);
         deliver(
@@ -206,6 +233,8 @@ struct World {
     now_ms: u64,
     keys: u64,
     replicas: u32,
+    /// Whether the nodes compress, with the same dictionary for some of the time.
+    compresses: bool,
 }
 
 impl World {
@@ -218,6 +247,11 @@ impl World {
             Policy::AllkeysRandom,
         ];
         let primary = keyspace(rng.below(3) as u32, policies[rng.below(4) as usize], seed);
+        let compresses = is_compressed_seed(seed);
+        if compresses {
+            primary.set_compression(Mode::Always);
+        }
+
         let replica = Replica::new(&primary, Copying::begin(&primary, seed), START_MS);
         let keys = 10 + rng.below(1000);
         Self {
@@ -229,10 +263,33 @@ impl World {
             now_ms: START_MS,
             keys,
             replicas: 1,
+            compresses,
+        }
+    }
+
+    /// Sweeps, and changes the dictionaries of both nodes and that of the records.
+    fn change_compression(&mut self) {
+        let Replica {
+            keyspace, incoming, ..
+        } = &mut self.replica;
+        stir_compression(&self.primary, &mut self.rng);
+        stir_compression(keyspace, &mut self.rng);
+        match self.rng.below(200) {
+            // The records keep their dictionary, which the replica now replaces.
+            0 => keyspace.set_compression(Mode::Always),
+            1 => keyspace.set_compression(Mode::No),
+            2..=4 => {
+                take_dictionary(keyspace, &self.primary);
+                incoming.dictionary = keyspace.dictionary();
+            }
+            _ => {}
         }
     }
 
     fn step(&mut self) {
+        if self.compresses {
+            self.change_compression();
+        }
         match self.rng.below(200) {
             0..=159 => {
                 let key = any_key(&mut self.rng, self.keys);
@@ -345,9 +402,12 @@ impl World {
 fn a_replica_has_the_same_keys_after_each_atomic_batch() {
     each_seed(half_or_all(0..24), |seed| {
         let mut world = World::new(seed);
+        let mut has_stored_bytes = false;
         for _ in 0..8_000 {
             world.step();
+            has_stored_bytes |= world.replica.stored_records > 0;
         }
+        assert_eq!(has_stored_bytes, world.compresses);
         assert!(world.finish() > 3, "few replicas have joined");
     });
 }

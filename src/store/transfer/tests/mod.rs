@@ -1,13 +1,16 @@
 //! Migration between two keyspaces; the tests of single cases, and helpers that the tests of
 //! replication share.
 
+mod compressed;
 pub(crate) mod large;
 mod log;
 mod random;
 pub(crate) mod writes;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
+use crate::compression::Mode;
 use crate::db::{Db, ExpiryUpdate, NewString};
 use crate::entry::{self, Metadata};
 use crate::eviction::policy::Policy;
@@ -19,7 +22,7 @@ use crate::keyspace::Keyspace;
 use crate::table::ValueBuffer;
 use crate::transfer::export::SlotExport;
 use crate::transfer::incoming::{ApplyError, IncomingSlots};
-use crate::transfer::record::{PART_BYTES, Record, RecordError};
+use crate::transfer::record::{BodyKind, PART_BYTES, Record, RecordError};
 use crate::transfer::send_buffer::SendBuffer;
 use crate::transfer::slots::PURGED_PER_STEP;
 use crate::value::listpack::Element;
@@ -210,6 +213,26 @@ pub(crate) fn send_all(
         }
         deliver(incoming, target, &drain(&mut buffer), now_ms).expect("the records are valid");
     }
+}
+
+/// Gives a keyspace the dictionary of another, unless it has too many old ones.
+fn take_dictionary(target: &Arc<Keyspace>, source: &Keyspace) {
+    // A keyspace without a dictionary takes an offer at once.
+    target.set_compression(Mode::No);
+    target.set_compression(Mode::Yes);
+    assert!(target.consider_offer(&source.make_offer().expect("a dictionary")));
+}
+
+/// The number of the records that have stored bytes.
+fn stored_records(mut records: &[u8]) -> usize {
+    let mut count = 0;
+    while let Ok((record, length)) = Record::decode(records) {
+        if matches!(record, Record::Entry { meta, .. } if meta.body == BodyKind::Compressed) {
+            count += 1;
+        }
+        records = &records[length..];
+    }
+    count
 }
 
 /// All records of a buffer.

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::writes::{any_key, change_key};
 use super::{
     OWN, START_MS, deliver, each_shard, entries, flush, keyspace, migrating_slots, remove,
-    send_all, set,
+    send_all, set, stored_records, take_dictionary,
 };
 use crate::compression::Mode;
 use crate::db::ExpiryUpdate;
@@ -31,7 +31,7 @@ const OWN_KEYS: usize = 40;
 /// A migration in progress.
 struct World {
     source: Keyspace,
-    target: Keyspace,
+    target: Arc<Keyspace>,
     source_export: SlotExport,
     target_incoming: IncomingSlots,
     send_buffer: SendBuffer,
@@ -41,8 +41,10 @@ struct World {
     keys: u64,
     /// The target evicts entries.
     evicts: bool,
-    /// Whether both sides compress every string.
+    /// Whether both sides compress, with the same dictionary for some of the time.
     compresses: bool,
+    /// Number of the records that have arrived with stored bytes.
+    stored_records: usize,
     overflows: u64,
     restarts: u64,
 }
@@ -64,7 +66,7 @@ impl World {
             )
         };
         let source = one(0);
-        let target = one(1 << 40);
+        let target = Arc::new(one(1 << 40));
         let compresses = is_compressed_seed(seed);
         if compresses {
             source.set_compression(Mode::Always);
@@ -94,6 +96,7 @@ impl World {
             overflows: 0,
             restarts: 0,
             compresses,
+            stored_records: 0,
         }
     }
 
@@ -161,10 +164,43 @@ impl World {
         self.target_incoming = IncomingSlots::begin(&self.target, &slots);
     }
 
+    fn deliver(&mut self, frame: &[u8]) {
+        self.stored_records += stored_records(frame);
+        deliver(&mut self.target_incoming, &self.target, frame, self.now_ms)
+            .expect("the records are valid");
+    }
+
+    /// Delivers all records that the source has encoded.
+    fn deliver_all(&mut self) {
+        while let Some(frame) = self.wire.pop_front() {
+            self.deliver(&frame);
+        }
+
+        let mut frame = Vec::new();
+        while self.send_buffer.fill(&mut frame, usize::MAX) {}
+        self.deliver(&frame);
+    }
+
+    /// Sweeps, and changes the dictionaries of both sides and that of the records.
+    fn change_compression(&mut self) {
+        stir_compression(&self.source, &mut self.rng);
+        stir_compression(&self.target, &mut self.rng);
+        match self.rng.below(200) {
+            // The records keep their dictionary, which the target now replaces.
+            0 => self.target.set_compression(Mode::Always),
+            1 | 2 => {
+                self.deliver_all();
+                take_dictionary(&self.target, &self.source);
+                self.target_incoming.dictionary = self.target.dictionary();
+                self.send_buffer.dictionary = self.target.dictionary_name();
+            }
+            _ => {}
+        }
+    }
+
     fn step(&mut self) {
         if self.compresses {
-            stir_compression(&self.source, &mut self.rng);
-            stir_compression(&self.target, &mut self.rng);
+            self.change_compression();
         }
         match self.rng.below(100) {
             0..=69 => self.write(),
@@ -187,8 +223,7 @@ impl World {
             }
             90..=95 => {
                 if let Some(frame) = self.wire.pop_front() {
-                    deliver(&mut self.target_incoming, &self.target, &frame, self.now_ms)
-                        .expect("the records are valid");
+                    self.deliver(&frame);
                 }
             }
             _ => self.disturb(),
@@ -274,15 +309,7 @@ impl World {
 
     /// Completes the migration.
     fn finish(mut self) {
-        let frames = std::mem::take(&mut self.wire);
-        for frame in frames {
-            deliver(&mut self.target_incoming, &self.target, &frame, self.now_ms)
-                .expect("the records are valid");
-        }
-        let mut frame = Vec::new();
-        while self.send_buffer.fill(&mut frame, usize::MAX) {}
-        deliver(&mut self.target_incoming, &self.target, &frame, self.now_ms)
-            .expect("the records are valid");
+        self.deliver_all();
         send_all(
             &mut self.source_export,
             &mut self.target_incoming,
@@ -368,6 +395,7 @@ fn purge(source: &Keyspace, now_ms: u64) {
 struct Summary {
     overflows: u64,
     restarts: u64,
+    stored_records: usize,
 }
 
 /// Runs `steps` random steps and the end of a migration for each of several seeds.
@@ -383,10 +411,12 @@ fn run_seeds(steps: u64) -> Vec<Summary> {
         }
         let overflows = world.overflows();
         let restarts = world.restarts;
+        let stored_records = world.stored_records;
         world.finish();
         Summary {
             overflows,
             restarts,
+            stored_records,
         }
     };
     let join = |seed| {
@@ -411,5 +441,9 @@ fn both_sides_are_equal_whatever_happens_during_the_move() {
     assert!(
         seeds.iter().any(|seed| seed.restarts > 0),
         "no migration restarted"
+    );
+    assert!(
+        seeds.iter().any(|seed| seed.stored_records > 0),
+        "no value travelled as its stored bytes"
     );
 }
