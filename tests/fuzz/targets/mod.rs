@@ -12,6 +12,7 @@ mod reply;
 mod request;
 mod sandbox;
 mod scripts;
+mod stored_bytes;
 mod text;
 mod tls;
 mod training;
@@ -27,6 +28,7 @@ pub const ALL: &[Target] = &[
     ("text", text::run),
     ("move_records", move_records::run),
     ("changesets", changesets::run),
+    ("stored_bytes", stored_bytes::run),
     ("reply", reply::run),
     ("voters", voters::run),
     ("dump", dump::run),
