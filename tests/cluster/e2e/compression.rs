@@ -1,9 +1,13 @@
-//! Full nodes with compressed values. Each node has its own dictionary, and the values travel
-//! plain.
+//! Nodes with compressed values. Those with the same kind of data converge on one dictionary, and
+//! exchange their stored bytes. To any other node, the values travel plain.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
 
 use support::client::Client;
 use support::cluster::{Cluster, SHORT_TIMEOUT};
-use support::documents::{Kind, SMALL_LIMIT_BYTES, TOO_MANY, count};
+use support::compression::NEVER;
+use support::documents::{FEW, Kind, SMALL_LIMIT_BYTES, TOO_MANY, count, info};
 use support::frame::Frame;
 use support::server::steady;
 
@@ -11,6 +15,8 @@ use support::server::steady;
 const BATCH: usize = 5_000;
 /// Distance between the numbers of the keys whose copies are compared.
 const SAMPLE_STEP: usize = 100;
+/// Three small nodes hold two copies of so many documents only if they compress them.
+const DOCUMENTS: usize = 20_000;
 
 /// Writes orders until the nodes have evicted a tenth of them. Returns their number.
 fn fill(cluster: &Cluster) -> usize {
@@ -29,14 +35,7 @@ fn fill(cluster: &Cluster) -> usize {
 /// Waits until the primary and the replica of each sampled key have the same digest, and checks
 /// their values.
 fn compare_copies(cluster: &Cluster, written: usize) {
-    let mut nodes: Vec<Client> = cluster
-        .running()
-        .into_iter()
-        .map(|node| cluster.connect(node))
-        .collect();
-    for node in &mut nodes {
-        node.check("READONLY", "OK");
-    }
+    let mut nodes = readers(cluster);
     for number in (0..written).step_by(SAMPLE_STEP) {
         let key = Kind::Order.key(number);
         // The nodes without a copy redirect.
@@ -57,6 +56,243 @@ fn compare_copies(cluster: &Cluster, written: usize) {
             );
         }
     }
+}
+
+/// Starts three nodes with this `compression` and `maxmemory`, which keep their ids over a crash.
+fn start(mode: &str, limit: &str) -> Cluster {
+    let own = [
+        "--compression",
+        mode,
+        "--maxmemory",
+        limit,
+        "--dir",
+        "{dir}",
+    ];
+    let cluster = Cluster::start(3, &[SHORT_TIMEOUT, &own].concat());
+    cluster.wait_ok();
+    cluster
+}
+
+fn write(cluster: &Cluster, kind: Kind, numbers: Range<usize>) {
+    cluster.fill(numbers.map(|number| (kind.key(number), kind.value(number))));
+}
+
+/// A connection to each running node, which reads its copies, too.
+fn readers(cluster: &Cluster) -> Vec<Client> {
+    let mut readers = Vec::new();
+    for node in cluster.running() {
+        let mut reader = cluster.connect(node);
+        reader.check("READONLY", "OK");
+        readers.push(reader);
+    }
+    readers
+}
+
+/// A field of INFO at each running node.
+fn fields(cluster: &Cluster, field: &str) -> Vec<String> {
+    let field_at = |node| info(&mut cluster.connect(node), field);
+    cluster.running().into_iter().map(field_at).collect()
+}
+
+/// Waits until there are at least so many `copies` of each document. No copy may ever have another
+/// value.
+fn wait_for_copies(cluster: &Cluster, kind: Kind, numbers: Range<usize>, copies: usize) {
+    cluster.wait(&format!("each document has {copies} copies"), || {
+        let mut found = vec![0; numbers.end];
+        for mut reader in readers(cluster) {
+            let replies = kind.call_each(&mut reader, numbers.clone(), "GET", &[]);
+            for (number, reply) in numbers.clone().zip(replies) {
+                // The nodes without a copy redirect.
+                if !reply.is_error() && reply != Frame::Null {
+                    assert_eq!(reply.text(), kind.value(number), "{}", kind.key(number));
+                    found[number] += 1;
+                }
+            }
+        }
+        found[numbers.clone()].iter().all(|found| *found >= copies)
+    });
+
+    let unreadable = fields(cluster, "compression_unreadable_values");
+    assert!(unreadable.iter().all(|count| count == "0"));
+}
+
+/// Waits until each node has exactly one dictionary, and compresses with it.
+fn wait_for_sweeps(cluster: &Cluster) {
+    cluster.wait("each node has one dictionary", || {
+        let is_everywhere = |field, value| fields(cluster, field).iter().all(|own| own == value);
+        is_everywhere("compression_state", "on") && is_everywhere("compression_dictionaries", "1")
+    });
+}
+
+/// Waits until all nodes have the same dictionary, and no other.
+fn wait_for_one_dictionary(cluster: &Cluster) {
+    cluster.wait("all nodes have the same dictionary", || {
+        let names = BTreeSet::from_iter(fields(cluster, "compression_dictionary"));
+        names.len() == 1 && !names.contains("")
+    });
+    wait_for_sweeps(cluster);
+}
+
+/// Kills the last node, and waits until the others serve its slots.
+fn fail_over(cluster: &mut Cluster) {
+    let victim = cluster.id(2);
+    cluster.kill(2);
+    cluster.wait("the replicas serve all slots", || {
+        (0..2).all(|node| {
+            cluster.has_failed_over(node, &victim) && cluster.info(node, "cluster_state") == "ok"
+        })
+    });
+}
+
+/// The bytes of all copies that the first two nodes have sent.
+fn migrated_bytes(cluster: &Cluster) -> usize {
+    let bytes_of = |node| {
+        cluster
+            .info(node, "cluster_stats_migrated_bytes")
+            .parse::<usize>()
+    };
+    (0..2).map(|node| bytes_of(node).expect("a number")).sum()
+}
+
+#[test]
+fn a_node_that_returns_empty_gets_the_dictionary_and_stored_bytes() {
+    let mut cluster = start("auto", "8mb");
+    write(&cluster, Kind::Order, 0..DOCUMENTS);
+    wait_for_one_dictionary(&cluster);
+    wait_for_copies(&cluster, Kind::Order, 0..DOCUMENTS, 2);
+
+    fail_over(&mut cluster);
+    let before = migrated_bytes(&cluster);
+    cluster.run(2, 3);
+    cluster.wait_ok();
+    wait_for_copies(&cluster, Kind::Order, 0..DOCUMENTS, 2);
+
+    // The node has two thirds of the documents.
+    let plain_bytes = DOCUMENTS * 2 / 3 * Kind::Order.value(0).len();
+    let sent_bytes = migrated_bytes(&cluster) - before;
+    assert!(
+        (1..plain_bytes / 2).contains(&sent_bytes),
+        "{sent_bytes} bytes for {plain_bytes} plain ones\n{}",
+        cluster.output()
+    );
+    assert_eq!(fields(&cluster, "evicted_keys"), ["0"; 3]);
+    let names = fields(&cluster, "compression_dictionary");
+    assert!(names[..2].contains(&names[2]), "{names:?}");
+}
+
+#[test]
+fn a_node_without_compression_gets_plain_values() {
+    let mut cluster = start("yes", "64mb");
+    write(&cluster, Kind::Order, 0..FEW);
+    wait_for_sweeps(&cluster);
+
+    // The node gets the first documents in a copy, and the others in its streams.
+    fail_over(&mut cluster);
+    cluster.run_with_flags(2, 3, &NEVER);
+    cluster.wait_ok();
+    write(&cluster, Kind::Order, FEW..2 * FEW);
+    wait_for_copies(&cluster, Kind::Order, 0..2 * FEW, 2);
+
+    let mut plain = cluster.connect(2);
+    assert!(plain.line("DBSIZE").integer() > 0);
+    assert_eq!(count(&mut plain, "compressed_values"), 0);
+    assert_eq!(count(&mut plain, "compression_dictionaries"), 0);
+}
+
+#[test]
+fn values_stay_right_and_old_dictionaries_are_freed_when_the_data_changes() {
+    let mut cluster = start("yes", "64mb");
+    write(&cluster, Kind::Order, 0..FEW);
+    wait_for_sweeps(&cluster);
+    let old = fields(&cluster, "compression_dictionary");
+
+    // The dictionaries change while pages are on their way to the replicas.
+    let mut pages = 0;
+    cluster.wait("each node has a new dictionary", || {
+        write(&cluster, Kind::Page, pages..pages + FEW / 4);
+        pages += FEW / 4;
+        let names = fields(&cluster, "compression_dictionary");
+        names.iter().all(|name| !old.contains(name))
+    });
+    wait_for_copies(&cluster, Kind::Page, 0..pages, 2);
+    wait_for_sweeps(&cluster);
+
+    fail_over(&mut cluster);
+    wait_for_copies(&cluster, Kind::Order, 0..FEW, 1);
+    wait_for_copies(&cluster, Kind::Page, 0..pages, 1);
+    wait_for_sweeps(&cluster);
+}
+
+/// Number of long pages and of bitmaps. Each node has some of them.
+const LONG_STRINGS: usize = 6;
+const BITMAP_BYTES: usize = 300_000;
+
+fn long_page(number: usize) -> String {
+    let teasers = (0..400).map(|teaser| Kind::Page.value(1_000 * number + teaser));
+    teasers.collect()
+}
+
+/// Waits until each long page and each bitmap has at least so many `copies`, of which all pages are
+/// compressed. No bitmap may ever be compressed.
+fn wait_for_long_strings(cluster: &Cluster, copies: usize) {
+    for number in 0..LONG_STRINGS {
+        let page = long_page(number);
+        let [page_key, bitmap_key] = ["long", "bitmap"].map(|name| format!("{name}:{number}"));
+        cluster.wait(
+            &format!("{page_key} and {bitmap_key} have {copies} copies"),
+            || {
+                let mut readers = readers(cluster);
+                let mut read = |words: &[&str]| -> Vec<Frame> {
+                    let replies = readers.iter_mut().map(|reader| reader.cmd(words));
+                    let is_value = |reply: &Frame| !reply.is_error() && *reply != Frame::Null;
+                    replies.filter(is_value).collect()
+                };
+
+                let pages = read(&["GET", &page_key]);
+                assert!(pages.iter().all(|value| value.text() == page));
+                let page_sizes = read(&["MEMORY", "USAGE", &page_key]);
+                let is_compressed = |size: &Frame| (size.integer() as usize) < page.len() / 2;
+
+                let bit_counts = read(&["BITCOUNT", &bitmap_key]);
+                let bitmap_sizes = read(&["MEMORY", "USAGE", &bitmap_key]);
+                for size in &bitmap_sizes {
+                    assert!(size.integer() as usize >= BITMAP_BYTES, "{bitmap_key}");
+                }
+
+                let all = [&pages, &page_sizes, &bit_counts, &bitmap_sizes];
+                all.iter().all(|replies| replies.len() >= copies)
+                    && page_sizes.iter().all(is_compressed)
+                    && bit_counts.iter().all(|bits| bits.integer() == 2)
+            },
+        );
+    }
+}
+
+#[test]
+fn a_long_page_is_compressed_and_a_bitmap_is_plain_at_each_node() {
+    let mut cluster = start("yes", "64mb");
+    write(&cluster, Kind::Order, 0..FEW);
+    wait_for_sweeps(&cluster);
+
+    let mut client = cluster.client();
+    let last_bit = (8 * BITMAP_BYTES - 1).to_string();
+    for number in 0..LONG_STRINGS {
+        let reply = client.cmd(&["SET", &format!("long:{number}"), &long_page(number)]);
+        assert_eq!(reply.text(), "OK");
+        for bit in [&last_bit, "7"] {
+            let reply = client.cmd(&["SETBIT", &format!("bitmap:{number}"), bit, "1"]);
+            assert!(!reply.is_error(), "{reply}");
+        }
+    }
+    wait_for_long_strings(&cluster, 2);
+
+    fail_over(&mut cluster);
+    wait_for_long_strings(&cluster, 1);
+
+    cluster.run(2, 3);
+    cluster.wait_ok();
+    wait_for_sweeps(&cluster);
+    wait_for_long_strings(&cluster, 2);
 }
 
 #[test]
@@ -91,13 +327,7 @@ fn full_nodes_keep_their_keys_over_a_restart_of_all_a_crash_and_a_join() {
     cluster.wait_ok();
     assert_kept(&cluster);
 
-    let victim = cluster.id(2);
-    cluster.kill(2);
-    cluster.wait("the replicas serve all slots", || {
-        (0..2).all(|node| {
-            cluster.has_failed_over(node, &victim) && cluster.info(node, "cluster_state") == "ok"
-        })
-    });
+    fail_over(&mut cluster);
     assert_kept(&cluster);
 
     let joined = cluster.join();

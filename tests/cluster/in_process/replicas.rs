@@ -32,6 +32,7 @@ use larder::peer::transport::net::TcpNet;
 use larder::peer::transport::peer_error::PeerError;
 use larder::peer::transport::threads::NodeThreads;
 use larder::raft::WriteMode;
+use larder::store::compression::DictionaryName;
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::eviction::policy::Policy;
 use larder::store::shard_set::ShardSet;
@@ -209,14 +210,20 @@ impl Pair {
     }
 
     /// Gives the second node a message in the name of the first one.
-    async fn send(&self, attachment: u64, sequence: u64, payload: &[u8]) -> Acknowledgement {
+    async fn send(
+        &self,
+        attachment: u64,
+        sequence: u64,
+        dictionary: Option<DictionaryName>,
+        payload: &[u8],
+    ) -> Acknowledgement {
         let [primary, replica] = &self.nodes;
         let header = MessageHeader {
             attachment,
             sequence,
             sent: SendTime::now(&replica.hub().clock),
             known_missing: 0,
-            dictionary: None,
+            dictionary,
         };
         let messages = vec![message::encode(&header, payload)];
         let receiving = replica.receiver().receive(primary.process(), 0, messages);
@@ -422,22 +429,26 @@ fn invalid_messages_are_counted_and_change_nothing() {
         }
         .encode_into(&mut foreign);
         let truncated = foreign[..foreign.len() - 1].to_vec();
+        // The replica has named no dictionary with this name.
+        let (unnamed, _) = message::decode(&message::encode(&7u64, &[])).expect("a name");
         let cases = [
-            (PeerError::MissingChangesets, 1, Vec::new()),
-            (PeerError::ForeignSlot, 0, foreign),
-            (PeerError::Undecodable, 0, truncated),
+            (PeerError::MissingChangesets, 1, None, Vec::new()),
+            (PeerError::ForeignSlot, 0, None, foreign),
+            (PeerError::Undecodable, 0, None, truncated),
+            (PeerError::Undecodable, 0, Some(unnamed), Vec::new()),
         ];
-        for (number, (error, sequence, payload)) in cases.into_iter().enumerate() {
+        for (number, (error, sequence, dictionary, payload)) in cases.into_iter().enumerate() {
             let before = pair.errors(error);
             let attachment = pair.attach().await;
-            assert!(pair.send(attachment, sequence, &payload).await.is_refused);
+            let acknowledgement = pair.send(attachment, sequence, dictionary, &payload).await;
+            assert!(acknowledgement.is_refused);
             assert!(pair.errors(error) > before);
             pair.write(&format!("after{number}:"), 1_000);
             pair.wait_until_equal().await;
         }
 
         let attachment = pair.attach().await;
-        let outdated = pair.send(attachment - 1, 0, &[]).await;
+        let outdated = pair.send(attachment - 1, 0, None, &[]).await;
         assert_eq!(outdated.messages, 0, "the message is ignored");
         let [primary, replica] = &pair.nodes;
         let unknown = replica.receiver().receive(primary.process(), 2, Vec::new());

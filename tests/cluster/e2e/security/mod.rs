@@ -6,6 +6,7 @@ mod links;
 mod restarts;
 mod rotation;
 mod settings;
+mod stored_bytes;
 mod strangers;
 mod tls;
 mod tls_clients;
