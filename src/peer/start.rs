@@ -28,8 +28,7 @@ use crate::probes;
 use crate::pubsub::state::PeerQueues;
 use crate::pubsub::{event_demand, forwarding};
 use crate::replication::journals::checkpoints;
-use crate::replication::sender::Senders;
-use crate::replication::{anti_entropy, clock_steps, handover, in_sync};
+use crate::replication::{anti_entropy, clock_steps, handover, in_sync, sender};
 use crate::reports;
 use crate::rpc::client::RpcClient;
 use crate::rpc::message::RpcRequest;
@@ -378,13 +377,11 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
 
     // The node has the hub, so the hub must not keep the node.
     let weak = Arc::downgrade(node);
-    let senders = Arc::new(Senders::new(node));
     hub.replication.start_senders(Box::new(move |worker| {
         let node = weak.upgrade();
-        let senders = Arc::clone(&senders);
         Box::pin(async move {
             if let Some(node) = node {
-                senders.serve(&node, worker).await;
+                sender::send_changes(node, worker).await;
             }
         })
     }));

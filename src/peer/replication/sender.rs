@@ -1,37 +1,31 @@
-//! Sender: the turns in which a worker replicates a share of the shards.
+//! Sender: the task with which a worker replicates its share of the shards.
 //!
 //! It seals the logs, encrypts and sends their changesets, and reads the acknowledgements, all on
 //! the worker's thread. A reply that waits for a replica wakes it. It then runs behind the
 //! connections that are ready, so all their writes share a message.
 //!
-//! [`log_signals`](larder_store::keyspace::log_signals) says which worker takes the next turn. The
-//! timers and the sockets in use follow the turns to that worker's thread.
-//!
 //! Changes for which no reply waits leave at most once in `GATHER`, and reads once a second.
 //!
-//! A turn must never keep its worker. It waits for no socket, and for a lock only briefly. It
+//! The task must never keep its worker. It waits for no socket, and for a lock only briefly. A turn
 //! sends a few messages to each replica, and another thread encodes large collections.
 
 use std::future::poll_fn;
 use std::mem::take;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, ThreadId};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::task::{JoinHandle, yield_now};
-use tokio::time::{Sleep, sleep, sleep_until};
+use tokio::time::{Sleep, sleep};
 
 use crate::node::Node;
 use crate::replication::streams::LeftShards;
 use crate::replication::streams::share::{RESTING_CHECK, Share};
 use crate::task_yield::LOCK_WAIT;
 use larder_base::clock::MonoTime;
-use larder_base::lock::OuterMutex;
 use larder_store::keyspace::Keyspace;
-use larder_store::keyspace::log_signals::LogSignals;
 use larder_store::shard_set::ShardSet;
 
 /// Shortest time between two changesets if no reply waits for them. A longer time spreads the fixed
@@ -43,72 +37,47 @@ const READS_PERIOD: Duration = RESTING_CHECK.saturating_sub(Duration::from_milli
 /// Full messages for each replica in one turn. They keep the worker for about a millisecond.
 const MESSAGES_PER_TURN: usize = 4;
 
-/// The senders of all shares of a node.
-pub(crate) struct Senders(Box<[OuterMutex<Sender>]>);
-
-impl Senders {
-    pub(crate) fn new(node: &Node) -> Self {
-        let numbers = 0..node.streams().share_count();
-        let senders = numbers.map(|number| Sender::new(&node.hub().keyspace, number));
-        Self(senders.map(OuterMutex::new).collect())
+/// Replicates the share of a worker, if it has one.
+pub(crate) async fn send_changes(node: Arc<Node>, worker: usize) {
+    if worker >= node.streams().share_count() {
+        return;
     }
 
-    /// Takes the turns of a worker, unless there are more workers than shares.
-    pub(crate) async fn serve(&self, node: &Node, worker: usize) {
-        if worker >= self.0.len() {
-            return;
-        }
+    let keyspace = &node.hub().keyspace;
+    let is_own = |shard: &usize| keyspace.log_signals.reader_of(*shard) == worker;
+    let shards: ShardSet = (0..keyspace.shards()).filter(is_own).collect();
+    let mut sender = Sender {
+        node: &node,
+        number: worker,
+        shards,
+        is_new: true,
+        // An earlier thread of this worker may have left any shard unsealed.
+        left: LeftShards {
+            unfinished: shards,
+            ..LeftShards::default()
+        },
+        long_seal: None,
+        pause: None,
+        next_check: None,
+        sealed_at: MonoTime::ZERO,
+        reads_sealed_at: MonoTime::ZERO,
+        payload: Vec::new(),
+    };
 
-        let signals = &node.hub().keyspace.log_signals;
-        let thread = thread::current().id();
-        let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
-        signals.register(worker, &waker);
-
-        loop {
-            let mut unfinished = Vec::new();
-            poll_fn(|_| {
-                for number in signals.take_due(worker) {
-                    if self.0[number].lock().turn(node, thread).is_ready() {
-                        unfinished.push(number);
-                    }
-                }
-                if unfinished.is_empty() {
-                    Poll::Pending
-                } else {
-                    Poll::Ready(())
-                }
-            })
-            .await;
-
-            // The runtime polls the sockets, and serves the clients.
-            yield_now().await;
-            for number in unfinished {
-                signals.wake(number);
-            }
-        }
+    loop {
+        poll_fn(|cx| sender.turn(cx)).await;
+        // The runtime polls the sockets, and serves the clients.
+        yield_now().await;
     }
 }
 
-/// Wakes the worker that serves a share by then.
-struct ShareWaker {
-    signals: Arc<LogSignals>,
-    share: usize,
-}
-
-impl Wake for ShareWaker {
-    fn wake(self: Arc<Self>) {
-        self.signals.wake(self.share);
-    }
-}
-
-struct Sender {
-    /// The number of its share.
+struct Sender<'a> {
+    node: &'a Node,
+    /// The number of the worker, and of its share.
     number: usize,
     shards: ShardSet,
-    /// For all sockets and timers of the share.
-    waker: Waker,
-    /// The thread of the last turn, whose runtime has the timers.
-    thread: Option<ThreadId>,
+    /// It has had no turn yet.
+    is_new: bool,
     left: LeftShards,
     long_seal: Option<LongSeal>,
     /// Runs while changes gather, or a lock is taken.
@@ -130,61 +99,34 @@ struct Check {
     timer: Pin<Box<Sleep>>,
 }
 
-impl Sender {
-    fn new(keyspace: &Keyspace, number: usize) -> Self {
-        let signals = Arc::clone(&keyspace.log_signals);
-        let is_own = |shard: &usize| signals.share_of(*shard) == number;
-        Self {
-            number,
-            shards: (0..keyspace.shards()).filter(is_own).collect(),
-            waker: Waker::from(Arc::new(ShareWaker {
-                signals,
-                share: number,
-            })),
-            thread: None,
-            left: LeftShards::default(),
-            long_seal: None,
-            pause: None,
-            next_check: None,
-            sealed_at: MonoTime::ZERO,
-            reads_sealed_at: MonoTime::ZERO,
-            payload: Vec::new(),
-        }
-    }
-
-    /// Does the work that is due. Is ready if more is left; otherwise the share is woken for it.
-    fn turn(&mut self, node: &Node, thread: ThreadId) -> Poll<()> {
-        let signals = &node.hub().keyspace.log_signals;
-        let signal = signals.of_share(self.number);
-        let waker = self.waker.clone();
-        let cx = &mut Context::from_waker(&waker);
-
-        // The last thread may be in a long command by now, or may have ended.
-        if self.thread.replace(thread) != Some(thread) {
-            let check = self.next_check.as_mut().map(|check| &mut check.timer);
-            for timer in self.pause.iter_mut().chain(check) {
-                timer.set(sleep_until(timer.deadline()));
-            }
+impl Sender<'_> {
+    /// Does the work that is due. Is ready if more is left; otherwise the task is woken for it.
+    fn turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let signals = &self.node.hub().keyspace.log_signals;
+        let signal = signals.of_reader(self.number);
+        if self.is_new {
+            signal.register(cx.waker());
         }
 
         let has_paused = self.pause.take_if(|pause| is_over(pause, cx)).is_some();
-        let Some(mut share) = node.streams().try_lock_share(self.number) else {
+        let Some(mut share) = self.node.streams().try_lock_share(self.number) else {
             return self.pause_for(LOCK_WAIT, cx);
         };
+        if take(&mut self.is_new) {
+            share.move_links();
+        }
 
         // Acknowledgements come first, because they make room for messages, and because the check
         // must not miss one that has arrived.
-        let mut has_more = share.receive(thread, cx);
+        let mut has_more = share.receive(cx);
         let check = self
             .next_check
             .take_if(|check| is_over(&mut check.timer, cx));
         if check.is_some() {
             share.check();
-            // A share that is never idle again must not stay with the worker of a first burst.
-            signals.send_home(self.number);
         }
 
-        let now = node.clock().mono_time();
+        let now = self.node.clock().mono_time();
         let has_reads = check.is_some() && now >= self.reads_sealed_at + READS_PERIOD;
         let mut shards = take(&mut self.left.unfinished) | self.finish_long_seal(cx);
         if has_reads {
@@ -202,15 +144,14 @@ impl Sender {
         }
         self.seal(&mut share, shards, has_reads);
 
-        has_more |= (0..MESSAGES_PER_TURN)
-            .all(|_| share.send(thread, cx, &mut self.payload, &mut self.left));
+        has_more |=
+            (0..MESSAGES_PER_TURN).all(|_| share.send(cx, &mut self.payload, &mut self.left));
         share.publish_progress();
         share.release(&mut self.left);
         has_more |= self.plan_check(&mut share, cx);
-        signal.set_idle(!has_more && share.is_idle());
         drop(share);
 
-        if has_more || !self.left.unfinished.is_empty() || self.start_long_seal(node) {
+        if has_more || !self.left.unfinished.is_empty() || self.start_long_seal() {
             Poll::Ready(())
         } else if !self.left.locked.is_empty() {
             self.pause_for(LOCK_WAIT, cx)
@@ -232,14 +173,14 @@ impl Sender {
     }
 
     /// Lets another thread seal the shards with large collections. Returns whether one has begun.
-    fn start_long_seal(&mut self, node: &Node) -> bool {
+    fn start_long_seal(&mut self) -> bool {
         if self.long_seal.is_some() || self.left.long.is_empty() {
             return false;
         }
 
         let shards = take(&mut self.left.long);
-        let keyspace = Arc::clone(&node.hub().keyspace);
-        let threads = node.threads().replication(self.number);
+        let keyspace = Arc::clone(&self.node.hub().keyspace);
+        let threads = self.node.threads().replication(self.number);
         let task = threads.spawn_blocking(move || seal_batches(&keyspace, shards));
         self.long_seal = Some(LongSeal { shards, task });
         true
@@ -297,6 +238,7 @@ fn seal_batches(keyspace: &Keyspace, shards: ShardSet) {
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc::channel;
+    use std::thread;
 
     use super::*;
     use larder_store::eviction::policy::Policy;

@@ -12,7 +12,7 @@
 //!
 //! - [`dropper`]: frees large values and flushed databases in the background
 //! - [`guard`]: the exclusive and the shared lock of a shard
-//! - [`log_signals`]: tells the workers which replication logs have changes
+//! - [`log_signals`]: tells the readers of the replication logs which shards have changes
 
 pub mod dropper;
 pub mod guard;

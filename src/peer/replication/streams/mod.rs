@@ -1,7 +1,7 @@
 //! The streams of changes from this node to its replicas: their slots, and their progress.
 //!
-//! The shards are divided into one *share* for each worker, and a replica has one stream from each
-//! share. A request *attaches* the replica: it names the slots, and opens all these streams.
+//! Each worker sends the changes of its *share* of the shards, so a replica has one stream from
+//! each share. A request *attaches* the replica: it names the slots, and opens all these streams.
 //! If one of them ends, the replica is attached anew.
 //!
 //! What holds for a replica as a whole is under one lock, which no write passes. Each share has a
@@ -130,7 +130,7 @@ impl ReplicaStreams {
     pub fn new(hub: Arc<Hub>) -> Self {
         let workers = hub.stats.workers.len();
         let count = workers.min(hub.keyspace.shards()).clamp(1, SENDERS_MAX);
-        hub.keyspace.log_signals.set_shares(count);
+        hub.keyspace.log_signals.set_readers(count);
 
         let totals = Arc::default();
         let shares = (0..count)
@@ -145,7 +145,7 @@ impl ReplicaStreams {
         }
     }
 
-    /// Number of shares, and of the first workers, which serve them.
+    /// Number of shares. The first workers have one each.
     pub(crate) fn share_count(&self) -> usize {
         self.shares.len()
     }
@@ -162,7 +162,7 @@ impl ReplicaStreams {
 
     /// Locks the share that has a shard.
     fn share_of(&self, shard: usize) -> MutexGuard<'_, Share> {
-        let number = self.hub.keyspace.log_signals.share_of(shard);
+        let number = self.hub.keyspace.log_signals.reader_of(shard);
         self.shares[number].0.lock()
     }
 

@@ -1,4 +1,4 @@
-//! The streams of one share of the shards, with their links.
+//! The streams of one worker's share of the shards, with their links.
 //!
 //! A share *rests* when its streams are open, and their replicas have had every sealed changeset
 //! for a while. It is then checked less often, and the control thread does not look at it.
@@ -6,11 +6,9 @@
 //! The streams run on a clock of their own, which stops while their worker is in a long command.
 //! Acknowledgements wait unread in that time, and that is no fault of the replicas.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
-use std::thread::ThreadId;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -43,6 +41,7 @@ const ACKNOWLEDGEMENTS_PER_TURN: usize = 16;
 pub(crate) struct Share {
     pub(super) hub: Arc<Hub>,
     pub(super) totals: Arc<Totals>,
+    /// Also the number of its worker.
     pub(super) number: usize,
     streams: Vec<LinkedStream>,
     /// For each shard, the number of the first changeset that is not sealed; 0 in other shares.
@@ -66,8 +65,8 @@ struct LinkedStream {
     stream: Stream,
     /// It lasts from one attachment to the next, unless it fails.
     link: Option<StreamLink>,
-    /// The thread that the link's socket wakes; `None` for a new link.
-    thread: Option<ThreadId>,
+    /// The link's socket wakes the worker's thread.
+    is_registered: bool,
     /// Tells the control thread that the stream has closed.
     closed: Arc<Notify>,
 }
@@ -115,7 +114,7 @@ impl Share {
     }
 
     pub(super) fn wake_worker(&self) {
-        self.hub.keyspace.log_signals.wake(self.number);
+        self.hub.keyspace.log_signals.of_reader(self.number).wake();
     }
 
     pub(super) fn streams(&self) -> impl Iterator<Item = &Stream> {
@@ -145,7 +144,7 @@ impl Share {
             to,
             stream: Stream::new(self.sealed.len(), self.now()),
             link: None,
-            thread: None,
+            is_registered: false,
             closed,
         });
         self.wake_worker();
@@ -164,7 +163,7 @@ impl Share {
     pub(super) fn set_link(&mut self, to: NodeId, link: StreamLink) {
         if let Some(linked) = self.linked(to) {
             linked.link = Some(link);
-            linked.thread = None;
+            linked.is_registered = false;
         }
     }
 
@@ -174,11 +173,11 @@ impl Share {
         }
     }
 
-    /// Whether no replica owes a response.
-    pub(crate) fn is_idle(&self) -> bool {
-        !self
-            .streams()
-            .any(|stream| stream.is_open && stream.awaits_replica())
+    /// Call it when another thread continues as this share's worker.
+    pub(crate) fn move_links(&mut self) {
+        for linked in &mut self.streams {
+            linked.is_registered = false;
+        }
     }
 
     pub(super) fn report_next_progress(&mut self) {
@@ -218,11 +217,11 @@ impl Share {
     }
 
     /// Handles the acknowledgements that have arrived. Returns whether more may wait.
-    pub(crate) fn receive(&mut self, thread: ThreadId, cx: &mut Context<'_>) -> bool {
+    pub(crate) fn receive(&mut self, cx: &mut Context<'_>) -> bool {
         let now = self.now();
         let mut has_more = false;
         for linked in &mut self.streams {
-            match linked.receive(&self.hub, thread, now, cx) {
+            match linked.receive(&self.hub, now, cx) {
                 Ok(is_cut_short) => has_more |= is_cut_short,
                 Err(end) => linked.disconnect(&end),
             }
@@ -234,7 +233,6 @@ impl Share {
     /// may be left. `payload` is a buffer for reuse.
     pub(crate) fn send(
         &mut self,
-        thread: ThreadId,
         cx: &mut Context<'_>,
         payload: &mut Vec<u8>,
         left: &mut LeftShards,
@@ -262,12 +260,7 @@ impl Share {
                         dictionary: stream.dictionary,
                     };
                     link.enqueue(&message::encode(&header, payload))?;
-
-                    // A link that has moved is flushed in the next turn, when its socket is ready.
-                    if let Some(link) = linked.link_on(thread)? {
-                        let is_flushed = link.poll_flush(cx)?.is_ready();
-                        has_more |= is_flushed && payload.len() >= MESSAGE_BYTES;
-                    }
+                    has_more |= link.poll_flush(cx)?.is_ready() && payload.len() >= MESSAGE_BYTES;
                 }
                 Ok(())
             };
@@ -370,28 +363,18 @@ impl LinkedStream {
         self.closed.notify_one();
     }
 
-    /// The link, whose socket then wakes `thread`. That must be the calling one.
-    fn link_on(&mut self, thread: ThreadId) -> io::Result<Option<&mut StreamLink>> {
-        if self.thread != Some(thread)
-            && let Some(link) = self.link.take()
-        {
-            self.link = Some(link.move_to_this_thread()?);
-            self.thread = Some(thread);
-        }
-        Ok(self.link.as_mut())
-    }
-
     /// Handles some acknowledgements. Returns whether more may wait.
     fn receive(
         &mut self,
         hub: &Hub,
-        thread: ThreadId,
         now: RunTime,
         cx: &mut Context<'_>,
     ) -> Result<bool, DisconnectReason> {
-        // A move costs two system calls, so a link that expects nothing stays where it is.
-        if self.thread.is_none() || self.stream.awaits_replica() {
-            self.link_on(thread)?;
+        if !self.is_registered
+            && let Some(link) = self.link.take()
+        {
+            self.link = Some(link.move_to_this_thread()?);
+            self.is_registered = true;
         }
 
         for _ in 0..ACKNOWLEDGEMENTS_PER_TURN {

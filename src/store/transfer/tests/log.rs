@@ -729,7 +729,7 @@ fn changes_of_other_slots_are_not_logged() {
         [local_slot(&primary, slots[0])]
     );
     assert_eq!(
-        primary.log_signals.of_share(0).take_changed(),
+        primary.log_signals.of_reader(0).take_changed(),
         ShardSet::of(0)
     );
 }
@@ -743,11 +743,11 @@ fn reads_are_logged_late_and_wake_no_reader() {
     primary.lock(0).log_slots(&[slot]);
 
     primary.lock(0).db(0).read(&key, START_MS, |_| ());
-    assert!(!primary.log_signals.of_share(0).has_changes());
+    assert!(!primary.log_signals.of_reader(0).has_changes());
     assert_eq!(primary.lock(0).seal(), None);
 
     primary.lock(0).log_accesses();
-    assert!(primary.log_signals.of_share(0).has_changes());
+    assert!(primary.log_signals.of_reader(0).has_changes());
     let changeset = primary.lock(0).seal().expect("the read");
     assert_eq!(changes(&changeset).len(), 1);
 }
