@@ -114,7 +114,7 @@ struct LoadOrder {
 
 /// Loads a file of `bytes` into the keyspace. A shutdown waits for it, because clients may have
 /// written. A cluster node loads only a file that a node wrote at its shutdown.
-pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
+pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, is_restart_file: bool) -> Loaded {
     let clock_offset_ms = wall_offset_ms(hub);
     let config = hub.config.load();
     let item_max_bytes = match hub.keyspace.limit_bytes() as usize {
@@ -152,9 +152,10 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
             }
         }
     }
-    // The dictionaries must come before any key.
+    // The dictionaries must come before any key. An RDB file may come from anywhere, so it gets no
+    // bytes to the decoder, whatever its contents claim.
     for (name, value) in &head {
-        if name == DICTIONARY_FIELD.as_bytes() {
+        if is_restart_file && name == DICTIONARY_FIELD.as_bytes() {
             dictionaries.add(value, Some(&hub.keyspace));
         }
     }

@@ -30,6 +30,7 @@ use larder_hub::mailboxes::persistence::{Restriction, SavePace};
 pub struct Snapshot {
     file: File,
     bytes: u64,
+    is_restart_file: bool,
     path: PathBuf,
     /// The restart file, if it lies beside an RDB file that takes its place.
     replaced: Option<PathBuf>,
@@ -162,6 +163,7 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
     Ok(Some(Snapshot {
         file,
         bytes,
+        is_restart_file: path != paths.rdb,
         path,
         replaced,
     }))
@@ -209,6 +211,7 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
     let Some(Snapshot {
         file,
         bytes,
+        is_restart_file,
         path,
         replaced,
     }) = snapshot
@@ -230,7 +233,7 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
         saved_keys,
         saved_seconds,
         ..
-    } = load::load(hub, &file, bytes);
+    } = load::load(hub, &file, bytes, is_restart_file);
     if let Some(level) = unknown_level {
         bail!("{}: {level}", loaded.path.display());
     }

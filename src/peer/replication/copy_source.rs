@@ -191,7 +191,13 @@ impl<'a> FirstCopy<'a> {
             bytes,
             table: self.node.ownership().table().full_version(),
         });
-        match self.call(&request).await? {
+
+        // A node that has returned empty needs a dictionary before the first keys.
+        let offer = match self.node.streams().dictionary_of(self.to) {
+            None => self.node.hub().keyspace.make_offer().unwrap_or_default(),
+            Some(_) => Vec::new(),
+        };
+        match self.call(&request, &offer).await? {
             RpcResponse::CopyPrepared { dictionary } => self.send_buffer.dictionary = dictionary,
             other => return Err(other.into()),
         }
@@ -462,7 +468,7 @@ impl<'a> FirstCopy<'a> {
             copy: self.number,
             messages: self.sent_messages,
         };
-        match self.call(&request).await? {
+        match self.call(&request, &[]).await? {
             RpcResponse::CopyCompleted { missing } => streams.repair(self.to, &missing),
             other => return Err(other.into()),
         }
@@ -476,12 +482,16 @@ impl<'a> FirstCopy<'a> {
         }
     }
 
-    async fn call(&self, request: &RpcRequest) -> Result<RpcResponse, TransferError> {
+    async fn call(
+        &self,
+        request: &RpcRequest,
+        payload: &[u8],
+    ) -> Result<RpcResponse, TransferError> {
         self.check_current()?;
         let calling = self
             .node
             .rpc()
-            .call_bulk(self.to.id, request, &[], RESPONSE_TIMEOUT);
+            .call_bulk(self.to.id, request, payload, RESPONSE_TIMEOUT);
         Ok(self
             .node
             .while_member(self.to, calling)

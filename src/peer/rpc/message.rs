@@ -137,7 +137,8 @@ pub enum RpcRequest {
         /// own some of the slots by now, with the keys of its copies.
         table: TableVersion,
     },
-    /// Start of a first copy: the replica prepares the slots.
+    /// Start of a first copy: the replica prepares the slots. The payload may be that of
+    /// [`Self::OfferDictionary`].
     PrepareCopy(CopyRequest),
     /// Request for the checkpoints in the receiver's journals of these slots.
     Checkpoints { slots: Vec<(u16, u16)> },

@@ -20,11 +20,12 @@ use serde::{Deserialize, Serialize};
 use zstd_safe::{CCtx, CDict, DCtx, DDict, SafeResult};
 
 use super::hot_values::HotAccount;
+use crate::memory::object::COMPRESSIBLE_BYTES_MAX;
 use crate::value::digest::of_bytes;
 use larder_base::clock::thread_cpu_ns;
 
 /// Longest string that is compressed. That holds a lock for about 5 ms.
-pub const STRING_BYTES_MAX: usize = 2 << 20;
+pub const STRING_BYTES_MAX: usize = COMPRESSIBLE_BYTES_MAX;
 /// Longest value that has a single block, and the longest hash that is compressed.
 pub(crate) const BLOCK_BYTES_MAX: usize = 128 * 1024 - 1;
 /// Bytes of a block's header. An entry has a head of this length instead.

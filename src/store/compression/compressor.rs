@@ -165,11 +165,11 @@ impl Compressor {
         self.setting.encoder.as_deref()
     }
 
-    /// Whether this is the current dictionary.
+    /// Whether a write of this key would use this dictionary.
     #[inline]
-    pub(crate) fn uses(&self, dictionary: &Arc<Dictionary>) -> bool {
-        self.encoder()
-            .is_some_and(|encoder| Arc::ptr_eq(&encoder.dictionary, dictionary))
+    pub(crate) fn uses(&self, key: &[u8], dictionary: &Arc<Dictionary>) -> bool {
+        let is_current = |encoder: &Encoder| Arc::ptr_eq(&encoder.dictionary, dictionary);
+        self.encoder().is_some_and(is_current) && !self.is_exempt(key)
     }
 
     /// Whether new values are compressed.
@@ -212,7 +212,7 @@ impl Compressor {
 
     /// Whether a key has the rule `COMPRESS no`.
     #[inline]
-    pub(crate) fn is_exempt(&self, key: &[u8]) -> bool {
+    pub(super) fn is_exempt(&self, key: &[u8]) -> bool {
         self.rules
             .as_ref()
             .and_then(|rules| rules.find(key))

@@ -95,7 +95,7 @@ impl Keyspace {
     pub fn forget_dictionaries(&self) {
         let mut state = self.compression.state.lock();
         if state.mode != Mode::Always {
-            state.flushed = self.dictionary_name().or(state.flushed);
+            state.is_flushed = true;
             self.compression.reset(&mut state);
         }
     }
@@ -321,7 +321,7 @@ impl Keyspace {
     /// before a busy shard has it.
     pub(super) fn adopt(&self, state: &mut SharedState, encoder: Encoder) {
         state.is_tainted = false;
-        state.flushed = None;
+        state.is_flushed = false;
         self.compression
             .change_setting(state, true, Some(Arc::new(encoder)));
         self.expect_sweeps(state);

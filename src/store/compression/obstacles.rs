@@ -6,7 +6,6 @@ use super::sweep::plain_bytes;
 use crate::db::{Db, StoredString};
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use crate::memory::arena::Handle;
-use crate::memory::object::COMPRESSIBLE_BYTES_MAX;
 use larder_base::rng::Rng;
 
 /// The steps for all shards together. Each draws entries of about these bytes under one hold of a
@@ -15,8 +14,6 @@ const STEPS: usize = 512;
 const STEP_BYTES: usize = 64 * 1024;
 const DRAWS_MIN: usize = 8;
 const DRAWS_MAX: usize = 512;
-
-const _: () = assert!(COMPRESSIBLE_BYTES_MAX == STRING_BYTES_MAX);
 
 /// The memory that compression cannot reduce, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -64,9 +64,9 @@ pub(super) struct SharedState {
     pub(super) rules_checksum: u64,
     /// The same for the dictionary of a restart file, during its load.
     pub(super) restored_checksum: Option<u64>,
-    /// The dictionary that a flush has dropped, until there is another one. It has pieces of the
-    /// flushed values, so it must not come back from a node that is flushed a little later.
-    pub(super) flushed: Option<DictionaryName>,
+    /// A flush has dropped the dictionary, and no training has brought another one. Those of other
+    /// nodes may have pieces of the flushed values, if these nodes are flushed a little later.
+    pub(super) is_flushed: bool,
     /// In [`Mode::Always`], the ticks for which the dictionary stays.
     pub(super) steady_ticks: u32,
     /// The compressed values of all shards.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::collections::SCRATCH_MAX_BYTES;
-use super::put::{Write, stored_key};
+use super::put::{NewValue, Write, stored_key};
 use super::{Db, Found};
 use crate::attributes::AttributesBuf;
 use crate::compression::codec::{BLOCK_BYTES_MAX, ZstdBlock};
@@ -166,6 +166,21 @@ impl Db {
             metadata,
             write,
         )
+    }
+
+    /// The form in which a key takes a compressed value from elsewhere; `None` if that is damaged.
+    /// One with an older dictionary is expanded: the sweep may be over, and the value would keep that
+    /// dictionary in memory.
+    pub(crate) fn new_value_of<'a>(
+        &self,
+        key: &Key<'_>,
+        value: DetachedValue<'a>,
+    ) -> Option<NewValue<'a>> {
+        if self.compressor.uses(key.bytes, value.dictionary) {
+            Some(NewValue::Compressed(value))
+        } else {
+            value.expand().map(NewValue::Decoded)
+        }
     }
 
     /// Stores a compressed value of a restart file or of another node as it is.

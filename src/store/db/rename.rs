@@ -169,18 +169,8 @@ impl Db {
                 dictionary,
             },
         };
-        if self.compressor.uses(compressed.dictionary) && !self.compressor.is_exempt(key.bytes) {
-            return self.put(
-                key,
-                found,
-                NewValue::Compressed(compressed),
-                metadata,
-                now_ms,
-            );
-        }
-
-        if let Some(value) = compressed.expand() {
-            return self.put(key, found, NewValue::Decoded(value), metadata, now_ms);
+        if let Some(value) = self.new_value_of(key, compressed) {
+            return self.put(key, found, value, metadata, now_ms);
         }
         if let Some(found) = found {
             self.remove(key.hashed, found);

@@ -203,13 +203,10 @@ struct IncomingEntry<'a> {
 }
 
 impl IncomingEntry<'_> {
-    /// Expands a value whose dictionary this database has replaced since it was sent. The sweep may
-    /// be over, and the value would keep the old dictionary in memory. `None` if it is damaged.
-    fn for_dictionary_of(mut self, db: &Db) -> Option<Self> {
-        if let NewValue::Compressed(value) = &self.value
-            && !db.compressor.uses(value.dictionary)
-        {
-            self.value = NewValue::Decoded(value.expand()?);
+    /// Gives a compressed value [the form](Db::new_value_of) that its key takes by now.
+    fn for_key(mut self, db: &Db, key: &Key<'_>) -> Option<Self> {
+        if let NewValue::Compressed(value) = self.value {
+            self.value = db.new_value_of(key, value)?;
         }
         Some(self)
     }
@@ -669,9 +666,14 @@ impl IncomingSlots {
         let mut run = Vec::new();
         let mut done = 0;
         let mut wanted = 0;
+        // A compressed value may have to be expanded under the lock, so a step counts its plain bytes.
+        let mut plain_bytes = 0;
         let mut shard = None;
         let is_long = self.is_long_step(records);
-        while run.len() < RECORDS_PER_STEP && wanted < BYTES_PER_STEP && done < records.len() {
+        while run.len() < RECORDS_PER_STEP
+            && wanted.max(plain_bytes) < BYTES_PER_STEP
+            && done < records.len()
+        {
             // The next call handles a record of another kind first.
             let Ok((record, length)) = Record::decode(&records[done..]) else {
                 break;
@@ -701,6 +703,11 @@ impl IncomingSlots {
                 Record::Patch { bytes, .. } => key.bytes.len() + bytes.len() + ENTRY_OVERHEAD_BYTES,
                 _ => 0,
             };
+            if let IncomingChange::Entry(entry) = &change
+                && let NewValue::Compressed(value) = &entry.value
+            {
+                plain_bytes += value.head.plain_bytes;
+            }
             run.push((key, change));
             done += length;
         }
@@ -844,7 +851,7 @@ impl HiddenKey<'_> {
         // late.
         let live = incoming
             .filter(|entry| is_live(entry) || db.observers.is_replica_slot(key.hashed.slot))
-            .and_then(|entry| entry.for_dictionary_of(db));
+            .and_then(|entry| entry.for_key(db, key));
         let Some(IncomingEntry {
             meta,
             attributes,

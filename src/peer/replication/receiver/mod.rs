@@ -143,7 +143,11 @@ impl ReplicaReceiver {
                 };
                 self.attach(&primary, &attachment).await
             }
-            RpcRequest::PrepareCopy(request) => self.prepare_copy(&primary, request).await,
+            RpcRequest::PrepareCopy(request) => {
+                // Most such requests have no offer, and the copy needs none.
+                self.hub.keyspace.consider_offer(payload);
+                self.prepare_copy(&primary, request).await
+            }
             RpcRequest::CopyRecords {
                 copy,
                 sequence,

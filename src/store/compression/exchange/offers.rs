@@ -104,9 +104,9 @@ impl Keyspace {
 
     /// Whether only its gain may speak against a dictionary.
     fn may_take(&self, state: &SharedState, name: DictionaryName, field: Field<'_>) -> bool {
-        let is_new = ![self.dictionary_name(), state.flushed].contains(&Some(name));
+        let is_new = self.dictionary_name() != Some(name);
         // Under other rules, it may have pieces of values that are exempt here.
-        let is_clean = field.rules_checksum == state.rules_checksum;
+        let is_clean = field.rules_checksum == state.rules_checksum && !state.is_flushed;
         let is_wanted = match state.mode {
             Mode::No => false,
             Mode::Auto | Mode::Yes => true,
@@ -122,7 +122,9 @@ impl Keyspace {
             return false;
         };
 
-        let sample = self.draw_sample(0);
+        // Near the tolerance, two nodes may decide differently. The next offer meets another sample.
+        let seed = self.compression.state.lock().now_ms;
+        let sample = self.draw_sample(seed);
         let gain = sample.gain(Some(present), &offered);
         let has_higher_name = offered.dictionary.name > present.dictionary.name;
         gain > TOLERANCE || gain > -TOLERANCE && has_higher_name

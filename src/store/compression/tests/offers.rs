@@ -131,18 +131,21 @@ fn a_dictionary_that_may_have_exempt_values_is_refused() {
 }
 
 #[test]
-fn a_flushed_dictionary_does_not_come_back() {
+fn a_flushed_keyspace_takes_no_offer_before_its_next_training() {
     let source = untrained(session);
     let target = empty();
     assert!(offer(&source, &target));
 
-    // The second flush finds no dictionary.
-    for _ in 0..2 {
-        target.forget_dictionaries();
-        assert!(!offer(&source, &target));
-        assert_eq!(target.compression_stats().dictionaries, 0);
-    }
-    assert!(offer(&untrained(teaser), &target));
+    // Any other node may have a dictionary with pieces of the same values.
+    target.forget_dictionaries();
+    assert!(!offer(&source, &target) && !offer(&untrained(teaser), &target));
+    assert_eq!(target.compression_stats().dictionaries, 0);
+
+    import(&target, "s:", KEYS, teaser);
+    target.lock(0).take_db(0);
+    target.lock(1).take_db(0);
+    import(&target, "s:", 1_000, session);
+    assert!(offer(&trained(session), &target));
 }
 
 #[test]
