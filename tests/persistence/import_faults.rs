@@ -137,9 +137,8 @@ fn a_missing_permission_is_named() {
 #[test]
 fn a_replica_whose_link_has_failed_is_not_healthy() {
     let Some(source) = start_source() else { return };
-    let replica = start_replica(&source, &["--maxmemory", "6mb"]);
+    let replica = start_replica(&source, &["--maxmemory", "6mb", "--compression", "no"]);
     assert!(larder(replica.address(), &["healthcheck"]).status.success());
-    // Values of this length are never compressed.
     source
         .connect()
         .check("DEBUG POPULATE 100 key 200000", "OK");

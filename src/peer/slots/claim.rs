@@ -8,47 +8,18 @@
 //! As in Dekker's algorithm, a claim marks its slots and then reads the revision, while the holder
 //! of the lock raises the revision and then reads the marks. So one of them sees the other.
 
-use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use crate::slots::copies::CopiesOf;
-use crate::slots::ownership::{OwnershipState, SlotOwnership};
+use crate::slots::ownership::SlotOwnership;
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeId;
-use larder_cluster::slot_set::{SharedSlotSet, SlotSet};
+use larder_cluster::slot_set::SlotSet;
 
 /// Time between two checks for the last claims of a node that has stopped.
 const STOP_CHECK: Duration = Duration::from_millis(1);
-
-/// The claims of a node. The methods with a state are for the holder of the ownership's lock.
-#[derive(Default)]
-pub(super) struct Claims {
-    /// They are neither served nor purged before the end of their claim.
-    slots: SharedSlotSet,
-    revision: AtomicU64,
-}
-
-impl Claims {
-    /// Grows with each change of the copies or of the slot table, and with each [`Self::read`].
-    pub(super) fn revision(&self) -> u64 {
-        fence(Ordering::SeqCst);
-        self.revision.load(Ordering::Relaxed)
-    }
-
-    /// Makes the next claim of each thread check the copies again, under the lock.
-    pub(super) fn invalidate(&self, _locked: &OwnershipState) {
-        self.revision.fetch_add(1, Ordering::Relaxed);
-        fence(Ordering::SeqCst);
-    }
-
-    /// The claimed slots. No further claim begins until the caller releases the lock.
-    pub(super) fn read(&self, locked: &OwnershipState) -> SlotSet {
-        self.invalidate(locked);
-        self.slots.load()
-    }
-}
 
 /// The right to change the copies of some slots. When the value is dropped, this node serves those
 /// that it has received in the meantime.
@@ -111,7 +82,7 @@ impl SlotOwnership {
     /// Waits until no slot is claimed. A node that has stopped has no copies, so it grants no
     /// further claims.
     pub(super) async fn wait_for_claims(&self) {
-        while !self.claims.read(&self.state.lock()).is_empty() {
+        while !self.claims.read(&self.state.lock().copies).is_empty() {
             sleep(STOP_CHECK).await;
         }
     }

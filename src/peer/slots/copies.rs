@@ -2,10 +2,11 @@
 //! [`replica_slots`](super::replica_slots) reports the events to it.
 
 use std::fmt::Display;
+use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 use larder_cluster::copies::{CopyStates, ForbiddenTransition, LocalCopy};
 use larder_cluster::id::NodeId;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_set::{SharedSlotSet, SlotSet};
 
 /// The copies of this node.
 #[derive(Default)]
@@ -15,6 +16,35 @@ pub(super) struct Copies {
     pub in_batch: SlotSet,
     /// Slots of which this node should be a replica.
     pub planned: SlotSet,
+}
+
+/// The [claims](super::claim) of a node. The methods that take the copies are for the holder of the
+/// ownership's lock.
+#[derive(Default)]
+pub(super) struct Claims {
+    /// They are neither served nor purged before the end of their claim.
+    pub slots: SharedSlotSet,
+    revision: AtomicU64,
+}
+
+impl Claims {
+    /// Grows with each change of the copies or of the slot table, and with each [`Self::read`].
+    pub(super) fn revision(&self) -> u64 {
+        fence(Ordering::SeqCst);
+        self.revision.load(Ordering::Relaxed)
+    }
+
+    /// Makes the next claim of each thread check the copies again, under the lock.
+    pub(super) fn invalidate(&self, _locked: &Copies) {
+        self.revision.fetch_add(1, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
+    }
+
+    /// The claimed slots. No further claim begins until the caller releases the lock.
+    pub(super) fn read(&self, locked: &Copies) -> SlotSet {
+        self.invalidate(locked);
+        self.slots.load()
+    }
 }
 
 /// The copies that this node has of one primary's slots.

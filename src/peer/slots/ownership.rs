@@ -30,9 +30,8 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, watch};
 
-use crate::slots::claim::Claims;
 use crate::slots::client_notices::SlotLossNotifier;
-use crate::slots::copies::Copies;
+use crate::slots::copies::{Claims, Copies};
 use crate::slots::eviction_delay::EvictionDelay;
 use larder_base::invariant;
 use larder_base::lock::OuterMutex;
@@ -343,7 +342,7 @@ impl SlotOwnership {
         }
         let view = Arc::clone(&state.view);
         let mut ready = SlotSet::default();
-        let busy = state.dirty.union(&self.claims.read(state));
+        let busy = state.dirty.union(&self.claims.read(&state.copies));
         // The withheld slots are determined again below. Those that have another owner now were
         // given back.
         let given_back =
@@ -481,7 +480,7 @@ impl SlotOwnership {
     /// Purges some stale keys. Returns whether there are more.
     pub fn purge_dirty_some(&self) -> bool {
         let mut state = self.state.lock();
-        let claimed = self.claims.read(&state);
+        let claimed = self.claims.read(&state.copies);
         let dirty: Vec<Slot> = state
             .dirty
             .without(&claimed)

@@ -101,7 +101,7 @@ impl SlotOwnership {
         let keyspace = &self.hub.keyspace;
         // A recovery may have made a database unused again. Its old keys are no valid copy.
         let empty: SlotSet = new
-            .without(&self.claims.read(state))
+            .without(&self.claims.read(&state.copies))
             .iter()
             .filter(|slot| keyspace.slot_len(*slot) == 0)
             .collect();
@@ -165,7 +165,7 @@ impl SlotOwnership {
     /// Call it after each change of the copies.
     pub(super) fn publish_copies(&self, state: &mut OwnershipState) {
         let router = &self.hub.cluster.router;
-        self.claims.invalidate(state);
+        self.claims.invalidate(&state.copies);
         self.changes.send_replace(());
         self.publish_readable_copies(state);
         // FLUSHALL waits for these slots. They have no log here yet, so their replicas would miss
@@ -313,7 +313,7 @@ impl SlotOwnership {
         // An in-sync copy may take over at any moment, so a new copy must not replace it.
         let busy = table
             .in_sync_slots(self.process.id)
-            .union(&self.claims.read(&state));
+            .union(&self.claims.read(&state.copies));
         if primary == self.process.id
             || self.hub.cluster.router.is_stopped()
             || !slots.is_subset(&table.owned_slots(primary).without(&busy))

@@ -34,7 +34,7 @@ pub(crate) const BLOCK_HEADER_BYTES: usize = 3;
 pub(crate) const HEAD_BYTES_MAX: usize = BLOCK_HEADER_BYTES + 1;
 /// Zstandard's default level. Level 1 loses up to a tenth, and higher levels gain at most 3 %.
 pub(super) const LEVEL: i32 = 3;
-/// The level for long strings. With HTML it loses 5 % against level 3, and saves a fifth of the time.
+/// The level for long strings. With HTML it loses 5 % against level 3, and is a fifth faster.
 const LONG_LEVEL: i32 = 1;
 
 const MAGIC: [u8; 4] = 0xFD2F_B528_u32.to_le_bytes();

@@ -169,8 +169,8 @@ impl Db {
     }
 
     /// The form in which a key takes a compressed value from elsewhere; `None` if that is damaged.
-    /// One with an older dictionary is expanded: the sweep may be over, and the value would keep that
-    /// dictionary in memory.
+    /// One with an older dictionary is expanded: the sweep may be over, and the value would keep
+    /// that dictionary in memory.
     pub(crate) fn new_value_of<'a>(
         &self,
         key: &Key<'_>,

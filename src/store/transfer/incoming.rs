@@ -666,7 +666,7 @@ impl IncomingSlots {
         let mut run = Vec::new();
         let mut done = 0;
         let mut wanted = 0;
-        // A compressed value may have to be expanded under the lock, so a step counts its plain bytes.
+        // A compressed value may have to be expanded under the lock, so its plain bytes count, too.
         let mut plain_bytes = 0;
         let mut shard = None;
         let is_long = self.is_long_step(records);

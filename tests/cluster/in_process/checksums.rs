@@ -43,9 +43,9 @@ fn one_different_element_changes_the_checksum() {
     // length.
     let cases: [(&str, &str, &[&str]); 6] = [
         (
-            "SETRANGE key #00 x",
-            "SETRANGE key #00 x",
-            &["SETRANGE key 900001 y"],
+            "SETRANGE key #000 x",
+            "SETRANGE key #000 x",
+            &["SETRANGE key 9000001 y"],
         ),
         ("RPUSH key #", "LPUSH key #", &["LSET key 9000 other"]),
         (

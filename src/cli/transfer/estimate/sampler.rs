@@ -34,8 +34,8 @@ const BATCH_BYTES: u64 = 64 << 10;
 /// A cluster is scanned slot by slot, so its sample is not random if one hash tag has more than
 /// this part of it.
 const TAG_SHARE_MAX: f64 = 0.05;
-/// A larger value is not read, because its DUMP would delay the source's clients. The longest string
-/// that is compressed takes less, also with the rounding of the source's allocator.
+/// A larger value is not read, because its DUMP would delay the source's clients. The longest
+/// string that is compressed takes less, also with the rounding of the source's allocator.
 const VALUE_BYTES_MAX: u64 = STRING_BYTES_MAX as u64 * 3 / 2;
 /// The elements from which MEMORY USAGE first estimates a value, which may be too large to visit
 /// all. With its default of 5, Valkey and Redis 7 miss the one long field of a hash, or multiply

@@ -122,7 +122,7 @@ impl Keyspace {
             return false;
         };
 
-        // Near the tolerance, two nodes may decide differently. The next offer meets another sample.
+        // Near the tolerance, two nodes may decide differently. The next offer gets a new sample.
         let seed = self.compression.state.lock().now_ms;
         let sample = self.draw_sample(seed);
         let gain = sample.gain(Some(present), &offered);
