@@ -26,7 +26,7 @@ pub enum PlainString<'a> {
     /// Borrowed from the store if the value is plain, and otherwise expanded for this one read.
     Direct(Cow<'a, [u8]>),
     /// In the thread's cache of compressed values that are read often.
-    Hot(Rc<[u8]>),
+    Hot(Rc<Bytes>),
 }
 
 impl Deref for PlainString<'_> {

@@ -6,6 +6,7 @@
 
 use std::iter::successors;
 
+use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::attributes::{Attributes, Freshness};
@@ -336,6 +337,16 @@ impl EntryTable {
         any_object_number(cell)
             .and_then(|number| self.objects.get(number))
             .map_or(0, Object::heap_bytes)
+    }
+
+    /// The content of a compressed entry, if an object has it.
+    #[inline]
+    pub(crate) fn compressed_object(&self, handle: Handle) -> Option<&Bytes> {
+        let number = any_object_number(self.arena.cell(handle))?;
+        match &self.objects.existing(number).value {
+            Value::Str(content) => Some(content),
+            _ => None,
+        }
     }
 
     /// The bytes that an entry's value would take in addition if it were plain.

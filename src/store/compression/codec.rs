@@ -27,7 +27,7 @@ use larder_base::clock::thread_cpu_ns;
 /// Longest string that is compressed. That holds a lock for about 5 ms.
 pub const STRING_BYTES_MAX: usize = COMPRESSIBLE_BYTES_MAX;
 /// Longest value that has a single block, and the longest hash that is compressed.
-pub(crate) const BLOCK_BYTES_MAX: usize = 128 * 1024 - 1;
+pub const BLOCK_BYTES_MAX: usize = 128 * 1024 - 1;
 /// Bytes of a block's header. An entry has a head of this length instead.
 pub(crate) const BLOCK_HEADER_BYTES: usize = 3;
 /// The head of a long string has one byte more.

@@ -29,6 +29,9 @@ pub(super) const GAIN_MIN: f64 = 0.05;
 /// With this gain, a write must sweep only a few times its own size to make room, so even a full
 /// cache stops to evict.
 const LARGE_GAIN: f64 = 0.25;
+/// Time after a flush in which only a write that lacks room starts a training. The other nodes of a
+/// cluster are flushed meanwhile.
+const FLUSH_PAUSE_MS: u64 = 2_000;
 /// Longest wait of a training for a shard.
 const SAMPLE_LOCK_WAIT: Duration = Duration::from_millis(100);
 /// The contexts of one thread count for each this many shards. That is the default number of shards
@@ -95,7 +98,7 @@ impl Keyspace {
     pub fn forget_dictionaries(&self) {
         let mut state = self.compression.state.lock();
         if state.mode != Mode::Always {
-            state.is_flushed = true;
+            state.flushed_ms = Some(state.now_ms);
             self.compression.reset(&mut state);
         }
     }
@@ -116,12 +119,15 @@ impl Keyspace {
         state.now_ms = now_ms;
         state.steady_ticks = state.steady_ticks.saturating_sub(1);
         let is_test = state.mode == Mode::Always && state.steady_ticks == 0;
+        let is_just_flushed = state
+            .flushed_ms
+            .is_some_and(|flushed_ms| now_ms.abs_diff(flushed_ms) < FLUSH_PAUSE_MS);
         drop(state);
 
         self.follow_need();
         if is_test {
             self.change_test_dictionary();
-        } else if !self.awaits_scheduled_training() && self.needs_training(0) {
+        } else if !is_just_flushed && !self.awaits_scheduled_training() && self.needs_training(0) {
             self.start_training();
         }
     }
@@ -321,7 +327,7 @@ impl Keyspace {
     /// before a busy shard has it.
     pub(super) fn adopt(&self, state: &mut SharedState, encoder: Encoder) {
         state.is_tainted = false;
-        state.is_flushed = false;
+        state.flushed_ms = None;
         self.compression
             .change_setting(state, true, Some(Arc::new(encoder)));
         self.expect_sweeps(state);

@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 use ahash::RandomState;
+use bytes::Bytes;
 
 use super::codec::Dictionary;
 use super::values::CompressedValue;
@@ -56,7 +57,7 @@ impl HotAccount {
 
 #[derive(Clone)]
 enum Plain {
-    String(Rc<[u8]>),
+    String(Rc<Bytes>),
     Hash(Rc<Hash>),
 }
 
@@ -156,7 +157,8 @@ impl HotValues {
             Plain::Hash(Rc::new(hash))
         } else {
             let mut string = Vec::new();
-            Plain::String(value.expand_into(&mut string).then(|| string.into())?)
+            let is_intact = value.expand_into(&mut string);
+            Plain::String(is_intact.then(|| Rc::new(string.into()))?)
         };
         let account = value.dictionary().hot_account();
         // There may be more threads than the bounds assume.
@@ -189,7 +191,7 @@ impl HotValues {
 impl CompressedValue<'_> {
     /// Records a client's read, and returns the string if this thread reads it often. Otherwise the
     /// caller must expand it.
-    pub fn read_if_hot(self) -> Option<Rc<[u8]>> {
+    pub fn read_if_hot(self) -> Option<Rc<Bytes>> {
         match HOT_VALUES.with_borrow_mut(|values| values.read(self))? {
             Plain::String(string) => Some(string),
             Plain::Hash(_) => None,

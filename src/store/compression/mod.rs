@@ -44,7 +44,7 @@ mod tests;
 mod training;
 pub(crate) mod values;
 
-pub use self::codec::{Dictionary, DictionaryName, STRING_BYTES_MAX};
+pub use self::codec::{BLOCK_BYTES_MAX, Dictionary, DictionaryName, STRING_BYTES_MAX};
 pub use self::status::{CompressionStats, Estimate, Mode, State};
 pub use self::training::train_and_check;
 pub use self::values::{CompressedValue, DetachedValue};

@@ -64,9 +64,10 @@ pub(super) struct SharedState {
     pub(super) rules_checksum: u64,
     /// The same for the dictionary of a restart file, during its load.
     pub(super) restored_checksum: Option<u64>,
-    /// A flush has dropped the dictionary, and no training has brought another one. Those of other
-    /// nodes may have pieces of the flushed values, if these nodes are flushed a little later.
-    pub(super) is_flushed: bool,
+    /// The Unix time at which a flush has dropped the dictionary, until a training brings another
+    /// one. Other nodes may be flushed a little later. Until then, their dictionaries and the
+    /// copies of their keys have values that must not stay in a dictionary here.
+    pub(super) flushed_ms: Option<u64>,
     /// In [`Mode::Always`], the ticks for which the dictionary stays.
     pub(super) steady_ticks: u32,
     /// The compressed values of all shards.

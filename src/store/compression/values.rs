@@ -158,18 +158,22 @@ impl<'a> CompressedValue<'a> {
 
     /// As [`Self::expand_hash`], for either type.
     pub(crate) fn expand_value(self) -> Option<Value> {
-        let value = DetachedValue {
-            head: self.head(),
-            content: self.content,
-            dictionary: self.dictionary(),
-        }
-        .expand();
+        let value = self.detached().expand();
         if value.is_none() {
             self.compressed_values
                 .has_unreadable
                 .store(true, Ordering::Relaxed);
         }
         value
+    }
+
+    /// The value without its entry.
+    pub(crate) fn detached(self) -> DetachedValue<'a> {
+        DetachedValue {
+            head: self.head(),
+            content: self.content,
+            dictionary: self.dictionary(),
+        }
     }
 
     /// The head that it has outside of an entry.

@@ -188,6 +188,9 @@ impl LogWriter<'_> {
         let Some(meta) = self.encoder.entry_meta(handle, 0) else {
             return;
         };
+        if self.log.dictionary.is_some() {
+            self.log.saved_bytes += self.encoder.table.saved_bytes(handle);
+        }
         put_frame(slot, &mut self.log.records, |out| {
             self.encoder.encode_verbatim(handle, meta, out)
         });
@@ -324,9 +327,8 @@ impl LogWriter<'_> {
 
     /// Encodes the changed elements of a listed key, or its whole entry, or its absence.
     fn record_listed(&mut self, key: &Key<'_>) {
+        // It names no dictionary, so each compressed value is a piece of its own for the log.
         let mut out = SendBuffer::default();
-        out.dictionary = self.log.dictionary_name();
-
         let tracker = self
             .encoder
             .with_object(key, 0, |value| value.tracker(Tracker::Log))

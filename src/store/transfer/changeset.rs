@@ -20,7 +20,7 @@ use crate::compression::{DetachedValue, Dictionary, DictionaryName};
 use crate::key::ShardMap;
 use crate::local_slot::LocalSlot;
 use crate::transfer::record::{BodyKind, Record};
-use crate::transfer::send_buffer::{SendBuffer, SharedEntry};
+use crate::transfer::send_buffer::{EntryHeader, SharedEntry};
 
 /// Slot and length before each frame.
 const HEAD_BYTES: usize = 6;
@@ -32,7 +32,7 @@ pub struct Changeset {
     pub number: u64,
     /// Changes of all replicated slots, in order.
     pub(super) segments: Vec<Segment>,
-    /// The dictionary of all its records with stored bytes.
+    /// The dictionary of the stored bytes in its frames.
     pub(super) dictionary: Option<Arc<Dictionary>>,
     /// Whether the state after this changeset is one that clients could see. Otherwise replicas
     /// apply it together with the next one.
@@ -43,7 +43,7 @@ pub struct Changeset {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Segment {
     Frames(Bytes),
-    /// An entry that needs several records, and its slot.
+    /// An entry that needs several records or has another dictionary, and its slot.
     LongEntry(LocalSlot, Box<SharedEntry>),
 }
 
@@ -98,50 +98,12 @@ pub struct ChangesetReader {
     offset: usize,
     /// The last record of a long or an expanded entry.
     record: Vec<u8>,
-    /// Exists if the replica lacks the changeset's dictionary.
-    expander: Option<Box<Expander>>,
-}
-
-/// Replaces the stored bytes of compressed values with their plain ones.
-#[derive(Debug)]
-struct Expander {
-    dictionary: Arc<Dictionary>,
-    shard_map: ShardMap,
-    /// The unread records of the last expanded entry. A long string has several.
-    records: SendBuffer,
-}
-
-impl Expander {
-    /// Expands a record, unless it is plain or its records are being read. Returns whether
-    /// `self.records` takes its place.
-    fn replaces(&mut self, record: &[u8]) -> bool {
-        if !self.records.is_empty() {
-            return true;
-        }
-        let Ok((
-            Record::Entry {
-                meta,
-                attributes,
-                key,
-                value,
-            },
-            _,
-        )) = Record::decode(record)
-        else {
-            return false;
-        };
-        if meta.body != BodyKind::Compressed {
-            return false;
-        }
-
-        let slot = self.shard_map.slot_of(key);
-        match DetachedValue::parse(value, &self.dictionary).and_then(|value| value.expand()) {
-            Some(value) => _ = self.records.push_value(key, slot, meta, attributes, &value),
-            // The compressed value is damaged.
-            None => self.records.push_absent(key, slot),
-        }
-        true
-    }
+    /// The dictionary whose stored bytes the replica takes.
+    dictionary: Option<DictionaryName>,
+    /// Exists if the replica needs the compressed values of the frames expanded.
+    shard_map: Option<ShardMap>,
+    /// The plain form of the last compressed entry, and its bytes that were read.
+    expanded: Option<(LocalSlot, Box<SharedEntry>, usize)>,
 }
 
 impl ChangesetReader {
@@ -153,20 +115,15 @@ impl ChangesetReader {
         shard_map: &ShardMap,
     ) -> Self {
         let own = changeset.dictionary.as_ref();
-        let expander = own.filter(|own| Some(own.name) != dictionary).map(|own| {
-            Box::new(Expander {
-                dictionary: Arc::clone(own),
-                shard_map: shard_map.clone(),
-                records: SendBuffer::default(),
-            })
-        });
-
+        let expands = own.is_some_and(|own| Some(own.name) != dictionary);
         Self {
             changeset,
             segment: 0,
             offset: 0,
             record: Vec::new(),
-            expander,
+            dictionary,
+            shard_map: expands.then(|| shard_map.clone()),
+            expanded: None,
         }
     }
 
@@ -186,47 +143,82 @@ impl ChangesetReader {
         mut put: impl FnMut(S, &[u8]) -> bool,
     ) -> bool {
         let mut has_room = true;
-        while has_room && let Some(segment) = self.changeset.segments.get(self.segment) {
+        while has_room {
+            if let Some((slot, entry, sent)) = self.expanded.take() {
+                if let Some(selected) = select(slot) {
+                    self.record.clear();
+                    let next = entry.encode_into(sent, &mut self.record);
+                    self.expanded = next.map(|next| (slot, entry, next));
+                    has_room = put(selected, &self.record);
+                }
+                continue;
+            }
+
             // The offset at which the segment continues; `None` once it has ended.
             let mut next = None;
-            match segment {
-                Segment::Frames(bytes) => {
+            match self.changeset.segments.get(self.segment) {
+                None => break,
+                Some(Segment::Frames(bytes)) => {
                     let mut offset = self.offset;
-                    while has_room && let Some((slot, record)) = frames(&bytes[offset..]).next() {
-                        let mut has_ended = true;
-                        if let Some(slot) = select(slot) {
-                            if let Some(expander) = &mut self.expander
-                                && expander.replaces(record)
-                            {
-                                self.record.clear();
-                                has_ended = !expander.records.fill(&mut self.record, 1);
-                                has_room = put(slot, &self.record);
-                            } else {
-                                has_room = put(slot, record);
-                            }
-                        } else if let Some(expander) = &mut self.expander {
-                            // The slot may have left the stream in the middle of an entry.
-                            expander.records = SendBuffer::default();
-                        }
+                    for (slot, record) in frames(&bytes[offset..]) {
+                        offset += HEAD_BYTES + record.len();
+                        let Some(selected) = select(slot) else {
+                            continue;
+                        };
 
-                        if has_ended {
-                            offset += HEAD_BYTES + record.len();
+                        match self.expand(record) {
+                            Some(plain) => self.expanded = Some((slot, plain, 0)),
+                            None => has_room = put(selected, record),
+                        }
+                        if !has_room || self.expanded.is_some() {
+                            next = (offset < bytes.len()).then_some(offset);
+                            break;
                         }
                     }
-                    next = (!has_room && offset < bytes.len()).then_some(offset);
                 }
-                Segment::LongEntry(slot, entry) => {
-                    if let Some(slot) = select(*slot) {
-                        self.record.clear();
-                        next = entry.encode_into(self.offset, &mut self.record);
-                        has_room = put(slot, &self.record);
+                Some(Segment::LongEntry(slot, entry)) => {
+                    if let Some(selected) = select(*slot) {
+                        if let Some(plain) = entry.expanded_for(self.dictionary) {
+                            self.expanded = Some((*slot, Box::new(plain), 0));
+                        } else {
+                            self.record.clear();
+                            next = entry.encode_into(self.offset, &mut self.record);
+                            has_room = put(selected, &self.record);
+                        }
                     }
                 }
             }
             self.segment += usize::from(next.is_none());
             self.offset = next.unwrap_or(0);
         }
-        self.segment == self.changeset.segments.len()
+        self.expanded.is_none() && self.segment == self.changeset.segments.len()
+    }
+
+    /// The plain form of a frame's record, if that has stored bytes which the replica cannot take.
+    #[inline]
+    fn expand(&self, record: &[u8]) -> Option<Box<SharedEntry>> {
+        let shard_map = self.shard_map.as_ref()?;
+        let Record::Entry {
+            meta,
+            attributes,
+            key,
+            value,
+        } = Record::decode(record).ok()?.0
+        else {
+            return None;
+        };
+        if meta.body != BodyKind::Compressed {
+            return None;
+        }
+
+        let header = EntryHeader {
+            key,
+            slot: shard_map.slot_of(key),
+            meta,
+            attributes,
+        };
+        let value = DetachedValue::parse(value, self.changeset.dictionary.as_ref()?)?;
+        Some(Box::new(SharedEntry::expanded(header, &value)))
     }
 }
 

@@ -1,16 +1,17 @@
 //! Encoding of entries as records: whole, in parts, or by their changed elements.
 
+use bytes::Bytes;
+
 use crate::attributes::{Attributes, Freshness};
 use crate::compression::DictionaryName;
-use crate::compression::codec::HEAD_BYTES_MAX;
 use crate::entry::{self, EntryKind};
 use crate::eviction::state::EvictionState;
 use crate::index::ScanPosition;
 use crate::key::Key;
 use crate::memory::arena::Handle;
 use crate::table::EntryTable;
-use crate::transfer::record::{BodyKind, EntryMeta, PART_BYTES};
-use crate::transfer::send_buffer::SendBuffer;
+use crate::transfer::record::{BodyKind, EntryMeta};
+use crate::transfer::send_buffer::{EntryHeader, SendBuffer, SharedEntry};
 use crate::value::Value;
 use crate::value::dirty_elements::{Tracker, TrackerId};
 use crate::value::rdb::{self, PartSize};
@@ -107,24 +108,30 @@ impl EntryEncoder<'_> {
             return bytes;
         }
 
-        let compressed = self.table.compressed(handle);
-        let expanded = compressed.and_then(|value| value.expand_value());
-        let value = match compressed {
-            Some(_) => expanded.as_ref(),
-            None => self.table.object_value(handle),
+        let header = EntryHeader {
+            key,
+            slot,
+            meta,
+            attributes: self.table.attributes(handle),
         };
-        match value {
-            Some(value) => out.push_value(key, slot, meta, self.table.attributes(handle), value),
-            // The compressed value is damaged.
-            None => {
-                out.push_absent(key, slot);
-                0
-            }
-        }
+        let entry = if let Some(value) = self.table.compressed(handle) {
+            let content = match self.table.compressed_object(handle) {
+                Some(content) => content.clone(),
+                None => Bytes::copy_from_slice(value.content()),
+            };
+            SharedEntry::compressed(header, &value.detached(), content)
+        } else {
+            let value = self.table.object_value(handle);
+            SharedEntry::plain(header, value.expect("all other entries are sent verbatim"))
+        };
+
+        let bytes = entry.bytes();
+        out.push_shared(entry);
+        bytes
     }
 
-    /// About the length of an entry's record, if that is a plain copy of its stored bytes. A
-    /// compressed value must have this dictionary, and fit into one record.
+    /// About the length of an entry's record, if that is a copy of what its cell has. A compressed
+    /// value must have this dictionary.
     #[inline]
     pub(super) fn verbatim_bytes(
         &self,
@@ -132,40 +139,33 @@ impl EntryEncoder<'_> {
         dictionary: Option<DictionaryName>,
     ) -> Option<usize> {
         let cell = self.table.arena.cell(handle);
-        match entry::kind(cell) {
-            EntryKind::Inline | EntryKind::Packed => Some(entry::size(cell)),
+        let is_verbatim = match entry::kind(cell) {
+            EntryKind::Inline | EntryKind::Packed => true,
             EntryKind::Compressed => {
-                let value = self.table.compressed(handle)?;
-                let bytes = self.table.key(handle).len() + HEAD_BYTES_MAX + value.content().len();
-                let is_usable = dictionary == Some(value.dictionary().name);
-                (is_usable && bytes <= PART_BYTES).then_some(bytes)
+                let name = self.table.compressed(handle)?.dictionary().name;
+                dictionary == Some(name) && self.table.compressed_object(handle).is_none()
             }
-            EntryKind::Object => None,
-        }
+            EntryKind::Object => false,
+        };
+        is_verbatim.then(|| entry::size(cell))
     }
 
     /// Appends the record of an entry that has [`Self::verbatim_bytes`].
     #[inline]
     pub(super) fn encode_verbatim(&self, handle: Handle, mut meta: EntryMeta, out: &mut Vec<u8>) {
         let cell = self.table.arena.cell(handle);
-        let attributes = entry::attributes(cell);
-        if let Some(value) = self.table.compressed(handle) {
-            let head = value.head().encode();
-            let bytes = head.len() + value.content().len();
-            meta.body = BodyKind::Compressed;
-            meta.begin_entry(attributes, self.table.key(handle), bytes, out);
-            out.extend_from_slice(&head);
-            out.extend_from_slice(value.content());
-            return;
+        let mut value = entry::payload(cell);
+        match entry::kind(cell) {
+            EntryKind::Packed => {
+                let encoding;
+                (encoding, value) = entry::packed(cell);
+                meta.body = BodyKind::Packed(encoding);
+            }
+            EntryKind::Compressed => meta.body = BodyKind::Compressed,
+            EntryKind::Inline | EntryKind::Object => {}
         }
 
-        let mut value = entry::payload(cell);
-        if entry::kind(cell) == EntryKind::Packed {
-            let encoding;
-            (encoding, value) = entry::packed(cell);
-            meta.body = BodyKind::Packed(encoding);
-        }
-        meta.begin_entry(attributes, entry::key(cell), value.len(), out);
+        meta.begin_entry(entry::attributes(cell), entry::key(cell), value.len(), out);
         out.extend_from_slice(value);
     }
 
@@ -220,13 +220,7 @@ impl EntryEncoder<'_> {
             is_first,
             is_last: next.is_none(),
         };
-        out.push_shared(
-            key.bytes,
-            key.slot,
-            EntryMeta { body, ..meta },
-            Attributes::default(),
-            part.into(),
-        );
+        out.push_shared(elements_of(key, EntryMeta { body, ..meta }, part));
         next
     }
 
@@ -309,13 +303,7 @@ impl EntryEncoder<'_> {
             ..meta
         };
         let bytes = changes.len();
-        out.push_shared(
-            key.bytes,
-            key.slot,
-            meta,
-            Attributes::default(),
-            changes.into(),
-        );
+        out.push_shared(elements_of(key, meta, changes));
         // Encoding may have ended the tracking.
         let left = self.changed_elements(key, tracker, now_ms)?;
         Some((
@@ -336,4 +324,15 @@ impl EntryEncoder<'_> {
             None => out.push_absent(key.bytes, key.slot),
         }
     }
+}
+
+/// An entry with some elements of a collection.
+fn elements_of(key: &Key<'_>, meta: EntryMeta, elements: Vec<u8>) -> SharedEntry {
+    let header = EntryHeader {
+        key: key.bytes,
+        slot: key.slot,
+        meta,
+        attributes: Attributes::default(),
+    };
+    SharedEntry::new(header, elements.into())
 }

@@ -531,11 +531,16 @@ impl IncomingSlots {
             key.bytes.len() + value.len() + ENTRY_OVERHEAD_BYTES,
         )?;
         // Decoding a million members takes a third of a second, so it happens outside the lock.
-        let value = decode_body(meta.body, value)?.with_clock_offset(self.clock_offset_ms);
+        let dictionary = self.dictionary.clone();
+        let value = match meta.body {
+            // A string takes over the buffer.
+            BodyKind::String => NewValue::Decoded(Value::Str(value.into())),
+            body => self.decode_value(body, &value, dictionary.as_ref())?,
+        };
         let entry = IncomingEntry {
             meta,
             attributes: attributes.as_attributes(),
-            value: NewValue::Decoded(value),
+            value,
         };
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
@@ -773,16 +778,7 @@ impl IncomingSlots {
                 key,
                 value,
             } if meta.body.is_whole() => {
-                let value = match meta.body {
-                    BodyKind::String => NewValue::String(value.into()),
-                    BodyKind::Compressed => dictionary
-                        .and_then(|dictionary| DetachedValue::parse(value, dictionary))
-                        .map(NewValue::Compressed)
-                        .ok_or(RecordError::Unknown)?,
-                    body => NewValue::Decoded(
-                        decode_collection(body, value)?.with_clock_offset(self.clock_offset_ms),
-                    ),
-                };
+                let value = self.decode_value(meta.body, value, dictionary)?;
                 (
                     key,
                     IncomingChange::Entry(IncomingEntry {
@@ -811,6 +807,31 @@ impl IncomingSlots {
             }
             _ => return Ok(None),
         }))
+    }
+
+    /// Decodes a whole value, and verifies a collection.
+    fn decode_value<'a>(
+        &self,
+        body: BodyKind,
+        bytes: &'a [u8],
+        dictionary: Option<&'a Arc<Dictionary>>,
+    ) -> Result<NewValue<'a>, RecordError> {
+        let collection = match body {
+            BodyKind::String => return Ok(NewValue::String(bytes.into())),
+            BodyKind::Compressed => {
+                let value = dictionary.and_then(|it| DetachedValue::parse(bytes, it));
+                return value.map(NewValue::Compressed).ok_or(RecordError::Unknown);
+            }
+            BodyKind::Packed(encoding) => Value::checked(encoding, bytes),
+            BodyKind::Encoded => Value::decode(bytes),
+            // Unreachable: parts are assembled first.
+            BodyKind::PartOf { .. } | BodyKind::DeltaOf => None,
+        };
+
+        let collection = collection.ok_or(RecordError::Unknown)?;
+        Ok(NewValue::Decoded(
+            collection.with_clock_offset(self.clock_offset_ms),
+        ))
     }
 
     /// Number of applied entries. An entry that was sent twice counts twice.
@@ -952,24 +973,4 @@ fn non_empty_collection<'a>(meta: EntryMeta, value: Value) -> Option<IncomingEnt
         attributes,
         value: NewValue::Decoded(value),
     })
-}
-
-/// Decodes a body. A string takes over the buffer.
-fn decode_body(body: BodyKind, bytes: Vec<u8>) -> Result<Value, ApplyError> {
-    if body == BodyKind::String {
-        Ok(Value::Str(bytes.into()))
-    } else {
-        decode_collection(body, &bytes)
-    }
-}
-
-/// Decodes and verifies a value that is not a string.
-fn decode_collection(body: BodyKind, bytes: &[u8]) -> Result<Value, ApplyError> {
-    let value = match body {
-        BodyKind::Packed(encoding) => Value::checked(encoding, bytes),
-        BodyKind::String | BodyKind::Encoded => Value::decode(bytes),
-        // Parts are assembled first, and a compressed value is never split.
-        BodyKind::PartOf { .. } | BodyKind::DeltaOf | BodyKind::Compressed => None,
-    };
-    value.ok_or(ApplyError::Malformed(RecordError::Unknown))
 }

@@ -78,6 +78,8 @@ pub(crate) struct ReplicationLog {
     /// The changes before `records`. There are none except while the changeset is being sealed.
     segments: Vec<Segment>,
     segment_bytes: usize,
+    /// The bytes that the compressed values of the open changeset would add if they were plain.
+    pub(super) saved_bytes: usize,
     /// Keys that are encoded when the changeset is sealed. Every collection with a tracker of the
     /// log is listed here.
     listed: HashSet<Box<[u8]>, RandomState>,
@@ -108,6 +110,7 @@ impl ReplicationLog {
             has_gap: false,
             segments: Vec::new(),
             segment_bytes: 0,
+            saved_bytes: 0,
             listed: HashSet::default(),
             listed_bytes: 0,
             seal_cost: SealCost::Low,
@@ -203,9 +206,10 @@ impl ReplicationLog {
         self.records.is_empty() && self.listed.is_empty()
     }
 
-    /// Approximate bytes of the changes that are not sealed yet.
+    /// Approximate plain bytes of the changes that are not sealed yet. A replica with another
+    /// dictionary must hold that much.
     pub(super) fn unsealed_bytes(&self) -> usize {
-        self.segment_bytes + self.records.len()
+        self.segment_bytes + self.records.len() + self.saved_bytes
     }
 
     /// Whether the open changeset has no room for another change.
@@ -307,11 +311,19 @@ impl ReplicationLog {
     /// seal or drop the changeset before it releases the shard's lock.
     pub(super) fn put_listed(&mut self, slot: LocalSlot, records: SendBuffer) {
         for piece in records.into_pieces() {
+            if let Piece::Shared(entry, _) = &piece {
+                self.saved_bytes += entry.saved_bytes();
+            }
+
             match piece {
                 Piece::Records(record) => {
                     put_frame(slot, &mut self.records, |out| out.extend(record))
                 }
-                Piece::Shared(entry, _) if entry.bytes() <= PART_BYTES => {
+                // The stored bytes in frames must all have the changeset's dictionary.
+                Piece::Shared(entry, _)
+                    if entry.bytes() <= PART_BYTES
+                        && !entry.needs_expansion(self.dictionary_name()) =>
+                {
                     put_frame(slot, &mut self.records, |out| {
                         let next = entry.encode_into(0, out);
                         debug_assert_eq!(next, None, "the entry fits into one record");
@@ -357,6 +369,7 @@ impl ReplicationLog {
         }
         self.open_changeset += 1;
         self.segment_bytes = 0;
+        self.saved_bytes = 0;
         self.seal_cost = if ends_batch {
             SealCost::Low
         } else {
@@ -430,6 +443,7 @@ impl ReplicationLog {
         self.dictionary = None;
         self.segments = Vec::new();
         self.segment_bytes = 0;
+        self.saved_bytes = 0;
         self.sealed.clear();
         self.sealed_bytes = 0;
         self.shared_bytes = 0;

@@ -81,7 +81,7 @@ pub enum BodyKind {
     /// A collection in DUMP's format, without version and checksum.
     Encoded,
     /// The stored bytes of a compressed string or hash. Both nodes have its dictionary, which the
-    /// record does not name. Such an entry is never split.
+    /// record does not name.
     Compressed,
     /// Some elements of a large collection, in DUMP's format.
     PartOf {

@@ -4,7 +4,7 @@ use larder::store::compression::STRING_BYTES_MAX;
 use support::client::Client;
 use support::documents::{Kind, count, long_page, wait_until_compressed};
 use support::limits::MEGABYTE;
-use support::server::Server;
+use support::server::{Server, wait_until};
 
 use super::with_compressed;
 
@@ -47,6 +47,40 @@ fn strings_shrink_up_to_the_longest_length_and_read_back_exactly() {
             length <= STRING_BYTES_MAX,
             "{length} bytes take {bytes}"
         );
+    }
+}
+
+#[test]
+fn slow_readers_of_a_popular_page_share_it() {
+    const READERS: usize = 40;
+    const READS: usize = 3;
+    let server = Server::start(&[
+        "--maxmemory",
+        "256mb",
+        "--compression",
+        "yes",
+        "--threads",
+        "1",
+    ]);
+    let mut client = server.connect();
+    let page = long_page(0, STRING_BYTES_MAX);
+    set(&mut client, "page", &page);
+    wait_until_compressed(&mut client, 1);
+    for _ in 0..READS {
+        assert_value(&mut client, "page", &page);
+    }
+
+    let mut readers = [(); READERS].map(|()| {
+        let mut reader = Client::connect_with_small_segments(server.address()).expect("a client");
+        reader.send(&["GET", "page"]);
+        reader
+    });
+    wait_until("all have their reply", || {
+        count(&mut client, "keyspace_hits") == READS + READERS
+    });
+    assert!(count(&mut client, "mem_ledger_clients") < 4 * STRING_BYTES_MAX);
+    for reader in &mut readers {
+        assert!(reader.receive().text() == page);
     }
 }
 

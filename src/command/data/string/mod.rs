@@ -16,6 +16,8 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
+
 use crate::core::context::{Cx, WorkerState};
 use crate::core::registry::Command;
 use crate::core::spec::CommandGroup;
@@ -25,7 +27,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::long_input::LongInput;
 use larder_resp::reply::Reply;
-use larder_store::compression::CompressedValue;
+use larder_store::compression::{BLOCK_BYTES_MAX, CompressedValue, STRING_BYTES_MAX};
 use larder_store::db::{Db, ExpiryUpdate, Found, NewString, PlainString, StoredString};
 use larder_store::key::Key;
 use larder_store::memory::size_class::allocated_bytes;
@@ -153,6 +155,13 @@ fn write_string(reply: &mut Reply, value: StoredString<'_>) {
 #[inline(never)]
 fn write_compressed(reply: &mut Reply, compressed: CompressedValue<'_>) {
     match compressed.read_if_hot() {
+        // The readers of a popular page share it. But a reply must not collect many pages that have
+        // left the thread's cache, because nothing would count them until its end.
+        Some(plain)
+            if plain.len() > BLOCK_BYTES_MAX && reply.pending_bytes() < STRING_BYTES_MAX =>
+        {
+            reply.bulk_stored(Bytes::clone(&plain));
+        }
         Some(plain) => reply.bulk(&plain),
         None => reply.bulk_with(compressed.plain_bytes(), |out| compressed.expand_into(out)),
     }

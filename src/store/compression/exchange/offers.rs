@@ -106,7 +106,7 @@ impl Keyspace {
     fn may_take(&self, state: &SharedState, name: DictionaryName, field: Field<'_>) -> bool {
         let is_new = self.dictionary_name() != Some(name);
         // Under other rules, it may have pieces of values that are exempt here.
-        let is_clean = field.rules_checksum == state.rules_checksum && !state.is_flushed;
+        let is_clean = field.rules_checksum == state.rules_checksum && state.flushed_ms.is_none();
         let is_wanted = match state.mode {
             Mode::No => false,
             Mode::Auto | Mode::Yes => true,

@@ -9,7 +9,7 @@ use crate::compression::Mode;
 use crate::compression::training::DICTIONARY_BYTES;
 use crate::eviction::policy::Policy;
 use crate::keyspace::Keyspace;
-use crate::transfer::tests::keyspace;
+use crate::transfer::tests::{START_MS, keyspace};
 
 /// So many values fit into a cache only if they are compressed.
 const KEYS: u64 = 15_000;
@@ -50,13 +50,17 @@ fn empty() -> Arc<Keyspace> {
     Arc::new(cache(Policy::AllkeysLru))
 }
 
+fn wait_for_trainer(keyspace: &Keyspace) {
+    while keyspace.compression.has_trainer.load(Ordering::Acquire) {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
 /// Offers a dictionary, and waits for the decision and its sweep. Returns whether both keyspaces
 /// have the same one now.
 fn offer(from: &Keyspace, to: &Arc<Keyspace>) -> bool {
     assert!(to.consider_offer(&from.make_offer().expect("a dictionary")));
-    while to.compression.has_trainer.load(Ordering::Acquire) {
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    wait_for_trainer(to);
 
     maintain(to);
     to.dictionary_name() == from.dictionary_name()
@@ -174,4 +178,21 @@ fn the_memory_that_an_offer_claims_is_bounded() {
 
     assert!(target.consider_offer(&greedy));
     assert!((1..2 << 20).contains(&target.compression_stats().dictionary_bytes));
+}
+
+/// A flush of a node leaves the copies of other nodes' keys, which go a little later.
+#[test]
+fn no_training_begins_just_after_a_flush() {
+    let keyspace = trained(session);
+    keyspace.set_compression(Mode::Yes);
+    keyspace.tick_compression(START_MS);
+    wait_for_trainer(&keyspace);
+    keyspace.forget_dictionaries();
+
+    let before = keyspace.compression_stats().trainings;
+    for (passed_ms, trainings) in [(1_000, 0), (3_000, 1)] {
+        keyspace.tick_compression(START_MS + passed_ms);
+        wait_for_trainer(&keyspace);
+        assert_eq!(keyspace.compression_stats().trainings - before, trainings);
+    }
 }

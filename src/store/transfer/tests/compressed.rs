@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::log::changes_for;
 use super::{START_MS, deliver, drain, entries, stored_records, take_dictionary};
-use crate::compression::{DictionaryName, Mode};
+use crate::compression::{DictionaryName, Mode, STRING_BYTES_MAX};
 use crate::db::{Db, ExpiryUpdate, Found};
 use crate::entry::INLINE_KEY_MAX;
 use crate::eviction::policy::Policy;
@@ -15,10 +15,12 @@ use crate::keyspace::{Keyspace, PendingWork};
 use crate::transfer::changeset::ChangesetReader;
 use crate::transfer::export::SlotExport;
 use crate::transfer::incoming::{ApplyError, IncomingSlots};
+use crate::transfer::log::ATOMIC_BATCH_BYTES_MAX;
 use crate::transfer::record::{PART_BYTES, RecordError};
-use crate::transfer::send_buffer::SendBuffer;
+use crate::transfer::send_buffer::{Piece, SendBuffer};
 use crate::value::hash::{FieldExpiryUpdate, Hash};
 use crate::value::{Thresholds, Value};
+use larder_base::rng::Rng;
 use larder_base::slot::{Slot, slot_in};
 
 const SHORT: &str = "{a}short";
@@ -204,14 +206,15 @@ fn a_changeset_keeps_its_dictionary_when_the_source_has_another() {
     while let Some(changeset) = source.keyspace.lock(0).seal() {
         changesets.push(changeset);
     }
-    for (target, has_stored_bytes) in [(before, true), (after, false)] {
+    // The last write has replaced the hash, with the later dictionary.
+    for (target, stored_values) in [(before, KEYS - 1), (after, 1)] {
         let mut records = Vec::new();
         for changeset in &changesets {
             let changes = changes_for(changeset, target.dictionary_name(), source.shard_map());
             records.extend(changes.into_iter().flat_map(|(_, record)| record));
         }
 
-        assert_eq!(stored_records(&records) > 0, has_stored_bytes);
+        assert_eq!(stored_records(&records), stored_values);
         deliver(&mut source.incoming(&target), &target, &records, START_MS).expect("valid records");
         source.assert_equal(&target);
     }
@@ -299,24 +302,99 @@ fn a_slot_may_leave_its_stream_within_an_expanded_entry() {
     source.log(other);
     source.write("{a}long", string(vec![b'a'; 3 * PART_BYTES]));
     source.write("{b}long", string(vec![b'b'; 3 * PART_BYTES]));
-    let changeset = source.keyspace.lock(0).seal().expect("changes");
-    let mut reader = ChangesetReader::new(changeset, None, source.shard_map());
 
     let leaving = source.shard_map().slot_in_shard(source.slot);
     let has_left = Cell::new(false);
     let select = |slot| (slot != leaving || !has_left.get()).then_some(slot);
     let mut records = Vec::new();
-    assert!(reader.read(select, |slot, record| {
-        if slot == leaving {
-            assert!(!has_left.replace(true));
-        } else {
-            records.extend_from_slice(record);
-        }
-        true
-    }));
+    while let Some(changeset) = source.keyspace.lock(0).seal() {
+        let mut reader = ChangesetReader::new(changeset, None, source.shard_map());
+        assert!(reader.read(select, |slot, record| {
+            if slot == leaving {
+                assert!(!has_left.replace(true));
+            } else {
+                records.extend_from_slice(record);
+            }
+            true
+        }));
+    }
 
     let target = node(2);
     let mut incoming = IncomingSlots::begin(&target, &[other]);
     deliver(&mut incoming, &target, &records, START_MS).expect("valid records");
     assert!(has_left.get() && entries(&target, &[other]) == entries(&source.keyspace, &[other]));
+}
+
+/// Text of which about half remains, so that its stored bytes need several records.
+fn half_random(seed: u64, length: usize) -> Vec<u8> {
+    let mut rng = Rng::seeded(seed);
+    let words = (0..).flat_map(|_| format!("{:016x}", rng.next_u64()).into_bytes());
+    words.take(length).collect()
+}
+
+#[test]
+fn stored_bytes_that_need_several_records_arrive_in_either_form() {
+    for (route, has_dictionary) in ROUTES.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+        let source = Source::new(0);
+        source.write_all();
+        source.write("{a}long", string(half_random(1, 4 * PART_BYTES)));
+        let target = source.twin();
+        if !has_dictionary {
+            target.set_compression(Mode::No);
+        }
+
+        let records = source.send(route, &target);
+        assert_eq!(records.len() < 3 * PART_BYTES, has_dictionary, "{route:?}");
+        source.assert_equal(&target);
+    }
+}
+
+/// A step of the scan takes dozens of entries, whatever their length.
+#[test]
+fn a_copy_of_many_long_strings_has_short_messages_and_expands_one_at_a_time() {
+    let source = Source::new(0);
+    for number in 0..24 {
+        let value = string(half_random(number, PART_BYTES * 3 / 2));
+        source.write(&format!("{{a}}{number}"), value);
+    }
+
+    for dictionary in [source.keyspace.dictionary_name(), None] {
+        let scan = || {
+            let keyspace = &source.keyspace;
+            let mut export = SlotExport::begin(keyspace, &[source.slot]).expect("no other copy");
+            let mut buffer = SendBuffer::default();
+            buffer.dictionary = dictionary;
+            while export.scan_step(keyspace, START_MS, &mut buffer) {}
+            export.end(keyspace);
+            buffer
+        };
+
+        for piece in scan().into_pieces() {
+            if let Piece::Shared(entry, _) = piece {
+                assert!(entry.bytes() < PART_BYTES, "it was expanded under the lock");
+            }
+        }
+
+        let mut buffer = scan();
+        while !buffer.is_empty() {
+            let mut message = Vec::new();
+            buffer.fill(&mut message, PART_BYTES);
+            assert!(message.len() < 3 * PART_BYTES, "{} bytes", message.len());
+        }
+    }
+}
+
+/// A replica with another dictionary would have to hold the whole batch plain.
+#[test]
+fn an_atomic_batch_is_bounded_by_its_plain_bytes() {
+    let source = Source::new(0);
+    let value = text(STRING_BYTES_MAX);
+    for number in 0..3 * ATOMIC_BATCH_BYTES_MAX / 2 / STRING_BYTES_MAX + 16 {
+        source.write(&format!("{{a}}{number}"), string(value.clone()));
+    }
+
+    let mut shard = source.keyspace.lock(0);
+    let first = shard.open_changeset();
+    while shard.seal().is_some() {}
+    assert!(shard.changesets_from(first).is_none(), "the log is dropped");
 }
