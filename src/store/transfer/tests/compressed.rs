@@ -206,8 +206,8 @@ fn a_changeset_keeps_its_dictionary_when_the_source_has_another() {
     while let Some(changeset) = source.keyspace.lock(0).seal() {
         changesets.push(changeset);
     }
-    // The last write has replaced the hash, with the later dictionary.
-    for (target, stored_values) in [(before, KEYS - 1), (after, 1)] {
+    // The log has all writes, and only the last one has the later dictionary.
+    for (target, stored_values) in [(before, KEYS), (after, 1)] {
         let mut records = Vec::new();
         for changeset in &changesets {
             let changes = changes_for(changeset, target.dictionary_name(), source.shard_map());
