@@ -40,6 +40,7 @@ fn matches_counted(pattern: &[u8], text: &[u8], nocase: bool) -> (bool, usize) {
     // more byte.
     let mut retry: Option<(usize, usize)> = None;
     let mut steps = 0;
+
     while position < text.len() {
         if pattern.get(at) == Some(&b'*') {
             while pattern.get(at) == Some(&b'*') {
@@ -51,14 +52,19 @@ fn matches_counted(pattern: &[u8], text: &[u8], nocase: bool) -> (bool, usize) {
             retry = Some((at, position));
             continue;
         }
+
         if let Some(next) = match_one(pattern, at, text[position], nocase) {
             at = next;
             position += 1;
             continue;
         }
+
         let Some((star, from)) = retry else {
             return (false, steps);
         };
+
+        // A comparison with a class may read all of the class, so it costs a step for each of its
+        // bytes.
         steps += at - star
             + if pattern.get(at) == Some(&b'[') {
                 element_bytes(pattern, at)
@@ -71,10 +77,12 @@ fn matches_counted(pattern: &[u8], text: &[u8], nocase: bool) -> (bool, usize) {
                 steps,
             );
         }
+
         retry = Some((star, from + 1));
         at = star;
         position = from + 1;
     }
+
     (pattern[at..].iter().all(|&byte| byte == b'*'), steps)
 }
 
@@ -98,6 +106,7 @@ fn matches_runs(
         }
         let is_match =
             |element: usize, byte: u8| match_one(pattern, element, byte, nocase).is_some();
+
         let Some(last) = text
             .len()
             .checked_sub(run.len())
@@ -105,12 +114,15 @@ fn matches_runs(
         else {
             return false;
         };
+
+        // No star follows the last run, so it can match only at the end of the text.
         if at == pattern.len() {
             return run
                 .iter()
                 .zip(&text[last..])
                 .all(|(&element, &byte)| is_match(element, byte));
         }
+
         let Some(end) = find_run(&run, &text[from..], is_match, steps) else {
             return false;
         };
@@ -137,6 +149,7 @@ fn find_run(
     let mut masks = vec![Vec::new(); 256];
     let mut state = vec![0u64; run.len().div_ceil(64)];
     let last_bit = 1 << ((run.len() - 1) % 64);
+
     for (position, &byte) in text.iter().enumerate() {
         let mask = &mut masks[usize::from(byte)];
         if mask.is_empty() {
@@ -147,6 +160,7 @@ fn find_run(
             );
             *steps += run.len();
         }
+
         let mut carry = 1;
         for (word, mask) in state.iter_mut().zip(mask.iter()) {
             let shifted = *word << 1 | carry;
@@ -154,6 +168,7 @@ fn find_run(
             *word = shifted & mask;
         }
         *steps += state.len();
+
         if state[state.len() - 1] & last_bit != 0 {
             return Some(position + 1);
         }

@@ -178,6 +178,7 @@ impl<'a> Builder<'a> {
             }
             _ => text.to_owned(),
         };
+
         param
             .assign(&mut self.startup.config, &whole)
             .map_err(|why| invalid(param, setting, &why))?;
@@ -186,6 +187,7 @@ impl<'a> Builder<'a> {
         if !param.effective {
             self.note_without_effect(setting);
         }
+
         // Flags may also come from a variable, or from a file that `--include` names.
         let is_on_command_line = setting.origin.starts_with("--");
         if param.secret && is_on_command_line && !text.is_empty() {
@@ -209,6 +211,7 @@ impl<'a> Builder<'a> {
                 .find(|(name, ..)| *name == wanted)
                 .map(|found| found.1)
         };
+
         for &(name, setting, _) in &self.applied {
             if setting.source > Source::Default {
                 startup.explicit.push(name);
@@ -217,6 +220,7 @@ impl<'a> Builder<'a> {
                 startup.overridden.push(name);
             }
         }
+
         let config = &mut startup.config;
         config.reconcile();
         disk::complete(
@@ -226,6 +230,7 @@ impl<'a> Builder<'a> {
             append_only.request.is_some(),
         );
         check(config)?;
+
         let has_other_listener = config.tls_port != 0 || !config.unixsocket.is_empty();
         if dialect == Dialect::Redis
             && config.port == 0
@@ -235,12 +240,16 @@ impl<'a> Builder<'a> {
             let why = "with 0, the server would listen nowhere; name a port, or set unixsocket or tls-port";
             return Err(SettingError::new(why).at(port.place()));
         }
+
         if let Some(file) = setting_of("requirepass-file") {
             config
                 .requirepass
                 .read(&config.requirepass_file)
                 .map_err(|why| why.at(file.place()))?;
         }
+
+        // `config.databases` is capped at `DATABASES_MAX`, so the requested number comes from the
+        // text of the setting.
         if !config.is_clustered()
             && let Some(databases) = setting_of("databases")
         {
@@ -252,6 +261,7 @@ impl<'a> Builder<'a> {
             startup.promised_databases = count.unwrap_or(0);
         }
         config.read_secret_files()?;
+
         startup.warnings.extend(append_only.warning(config));
         if !self.without_effect.is_empty() {
             let names = self.without_effect.join(", ");
@@ -259,6 +269,7 @@ impl<'a> Builder<'a> {
                 "Larder needs none of these settings, and ignores them: {names}"
             ));
         }
+
         Ok(Startup {
             append_only,
             dialect,
@@ -323,12 +334,14 @@ pub fn configure(settings: &[Setting], dialect: Dialect) -> Result<Startup, Sett
     } else {
         Vec::new()
     };
+
     let mut settings: Vec<&Setting> = defaults.iter().chain(settings).collect();
     settings.cold_sort_by_key(|setting| setting.source);
     let lower_names = settings
         .iter()
         .map(|setting| setting.name.to_ascii_lowercase());
     let last_places: HashMap<String, usize> = lower_names.zip(0..).collect();
+
     let mut builder = Builder::default();
     builder.startup.config = dialect.defaults();
     let mut mistakes = Vec::new();
@@ -345,6 +358,7 @@ pub fn configure(settings: &[Setting], dialect: Dialect) -> Result<Startup, Sett
     if !mistakes.is_empty() {
         return Err(SettingError(mistakes.join("\n")));
     }
+
     let decides_access =
         |setting: &&Setting| ACCESS_PARAMETERS.iter().any(|name| setting.is_named(name));
     builder.startup.access.settings = settings

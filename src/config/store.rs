@@ -267,6 +267,7 @@ impl ConfigStore {
         let sets_shutdown = changes
             .iter()
             .any(|change| change.param.name == "save-on-shutdown");
+
         for change in changes {
             change
                 .apply(config)
@@ -275,12 +276,14 @@ impl ConfigStore {
                     why,
                 })?;
         }
+
         if let Some(why) = config.min_replicas_mistake() {
             return Err(ConfigError::Refused {
                 name: "min-replicas-to-write".to_owned(),
                 why: why.to_owned(),
             });
         }
+
         if self.append_only.request.is_some() {
             disk::replace_append_only(config);
         } else if had_save_points == config.save.0.is_empty() && !sets_shutdown {
@@ -319,6 +322,7 @@ impl ConfigStore {
         let old = self.load();
         let mut new = Config::clone(&old);
         edit(&mut new)?;
+
         for (applied, listener) in listeners.iter().enumerate() {
             if let Err((name, why)) = listener(&old, &new) {
                 for earlier in listeners.iter().take(applied) {
@@ -330,6 +334,7 @@ impl ConfigStore {
                 return Err(ConfigError::Refused { name, why });
             }
         }
+
         let new = Arc::new(new);
         *self.current.write() = Arc::clone(&new);
         self.version.fetch_add(1, Ordering::Release);
@@ -379,6 +384,7 @@ impl ConfigStore {
         let changed = self.changed_parameters();
         let is_changed = |name: &str| changed.contains(&name);
         let mut replacements = Vec::new();
+
         let still_overridden = self.still_overridden();
         for param in PARAMS
             .iter()
@@ -399,6 +405,7 @@ impl ConfigStore {
                 });
             }
         }
+
         if is_changed("save") || is_changed("save-on-shutdown") {
             // Redis does not know this parameter, so it gets a line only if `save` does not imply
             // its value.
@@ -408,12 +415,14 @@ impl ConfigStore {
             let values = if is_implied { Vec::new() } else { vec![value] };
             replacements.push(Replacement::of("save-on-shutdown", values));
         }
+
         // The line that has made this server a replica may be in an included file.
         let ended = config.replicaof.0.as_ref().map(|_| "no one".to_owned());
         replacements.push(Replacement::of(
             "replicaof",
             Vec::from_iter(commands.primary.clone().or(ended)),
         ));
+
         if let Some(users) = &commands.users {
             if let Some(place) = &self.foreign_user {
                 return Err(ConfigError::Rewrite(format!(
@@ -511,6 +520,7 @@ fn resolve_pairs<'a>(pairs: &[(&[u8], &'a [u8])]) -> Result<Resolved<'a>, Config
         let mut param = param::find(&name);
         let mut value = Cow::Borrowed(value);
         let mut warning = None;
+
         let found = effect(&name, &String::from_utf8_lossy(&value));
         match found {
             Effect::Unchanged if param.is_none() => return Err(ConfigError::Unknown(name)),
@@ -533,8 +543,10 @@ fn resolve_pairs<'a>(pairs: &[(&[u8], &'a [u8])]) -> Result<Resolved<'a>, Config
                 value = Cow::Owned(text.into_bytes());
             }
         }
+
         resolved.warnings.extend(warning);
         let Some(param) = param else { continue };
+
         let why = if !param.mutable {
             match CHANGED_BY_COMMAND
                 .iter()

@@ -59,6 +59,8 @@ impl ReplyFramer {
     pub fn find_end(&mut self, buf: &[u8]) -> Result<Option<usize>, MalformedReply> {
         while self.pending_elements > 0 {
             let rest = buf.get(self.scanned_bytes..).unwrap_or_default();
+            // An earlier call has searched the beginning of this line, so the search resumes behind
+            // it.
             let searched = std::mem::take(&mut self.line_bytes).min(rest.len());
             let Some(length) = memchr::memchr(b'\n', &rest[searched..]).map(|at| searched + at)
             else {
@@ -69,9 +71,11 @@ impl ReplyFramer {
                     Ok(None)
                 };
             };
+
             let line = rest[..length].strip_suffix(b"\r").ok_or(MalformedReply)?;
             let (&kind, text) = line.split_first().ok_or(MalformedReply)?;
             let header_end = self.scanned_bytes + length + 1;
+
             match kind {
                 b'+' | b'-' | b':' | b',' | b'(' | b'#' | b'_' => self.advance(header_end, 0)?,
                 b'$' | b'=' | b'!' if text == b"-1" => self.advance(header_end, 0)?,
@@ -92,10 +96,14 @@ impl ReplyFramer {
                 _ => return Err(MalformedReply),
             }
         }
+
+        // A bulk string is skipped by its announced length, so the last one may not have arrived
+        // completely.
         let length = self.scanned_bytes;
         if buf.len() < length {
             return Ok(None);
         }
+
         self.scanned_bytes = 0;
         self.pending_elements = 1;
         Ok(Some(length))

@@ -91,9 +91,11 @@ impl ReadonlyTables {
                     ));
                 }
             }
+
             if readonly.backing_table(&table)?.is_some() {
                 return Err(RaisedError::text(READ_ONLY));
             }
+
             let key = args.get(1).cloned().unwrap_or(Value::Nil);
             match key {
                 Value::Nil => return Err(RaisedError::text("table index is nil")),
@@ -105,6 +107,7 @@ impl ReadonlyTables {
             table.raw_set(key, args.get(2).cloned().unwrap_or(Value::Nil))?;
             Ok(table)
         })?;
+
         let readonly = self.clone();
         let raw_get = callback::create(lua, move |lua, args: Variadic<Value>| {
             let table = table_argument(lua, &args, "rawget")?;
@@ -119,6 +122,7 @@ impl ReadonlyTables {
             let table = readonly.backing_table(&table)?.unwrap_or(table);
             table.raw_get::<Value>(key)
         })?;
+
         let readonly = self.clone();
         let set_metatable = callback::create(lua, move |lua, args: Variadic<Value>| {
             let table = table_argument(lua, &args, "setmetatable")?;
@@ -134,6 +138,7 @@ impl ReadonlyTables {
                     ));
                 }
             };
+
             if readonly.backing_table(&table)?.is_some() {
                 return Err(RaisedError::text(READ_ONLY));
             }
@@ -145,9 +150,11 @@ impl ReadonlyTables {
                     "cannot change a protected metatable",
                 ));
             }
+
             table.set_metatable(metatable)?;
             Ok(table)
         })?;
+
         let readonly = self.clone();
         let original_next = next.clone();
         let pairs = callback::create(lua, move |lua, args: Variadic<Value>| {
@@ -162,6 +169,7 @@ impl ReadonlyTables {
             })?;
             Ok((walk, table, Value::Nil))
         })?;
+
         Ok(vec![
             ("rawset", raw_set),
             ("rawget", raw_get),

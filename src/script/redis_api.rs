@@ -28,6 +28,7 @@ pub fn table(lua: &Lua, bridge: &Rc<HostBridge>, functions: bool) -> Result<Tabl
     add_commands(lua, bridge, &api)?;
     add_settings(lua, bridge, &api)?;
     add_values(lua, &api)?;
+
     for (level, name) in ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"]
         .into_iter()
         .enumerate()
@@ -43,6 +44,7 @@ pub fn table(lua: &Lua, bridge: &Rc<HostBridge>, functions: bool) -> Result<Tabl
     ] {
         api.raw_set(name, bits)?;
     }
+
     if !functions {
         api.raw_set(
             "replicate_commands",
@@ -78,6 +80,7 @@ fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
         }
     })?;
     api.raw_set("call", call)?;
+
     let own = Rc::clone(bridge);
     let pcall = callback::create_for_command(lua, move |lua, values| {
         let table = match command(lua, &own, &common, &values) {
@@ -93,6 +96,7 @@ fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
         Ok(Value::Table(table))
     })?;
     api.raw_set("pcall", pcall)?;
+
     let own = Rc::clone(bridge);
     let may_call = callback::create_for_command(lua, move |lua, values| {
         call_arguments::stage(lua, &own, &values)?;
@@ -141,6 +145,7 @@ fn add_settings(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
         own.set_resp(proto)
     })?;
     api.raw_set("setresp", set_resp)?;
+
     let set_repl = callback::create(lua, |lua, args: Variadic<Value>| {
         let [flags] = &args[..] else {
             return Err(RaisedError::err("redis.set_repl() requires two arguments."));
@@ -153,6 +158,7 @@ fn add_settings(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
         Ok(())
     })?;
     api.raw_set("set_repl", set_repl)?;
+
     let own = Rc::clone(bridge);
     let log = callback::create(lua, move |lua, args: Variadic<Value>| {
         let [level, words @ ..] = &args[..] else {
@@ -161,6 +167,7 @@ fn add_settings(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
         if words.is_empty() {
             return Err(RaisedError::err(LOG_ARGUMENTS));
         }
+
         let Some(level) = lua.coerce_number(level.clone())? else {
             return Err(RaisedError::err(
                 "First argument must be a number (log level).",
@@ -173,6 +180,7 @@ fn add_settings(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
             3 => ScriptLogLevel::Warning,
             _ => return Err(RaisedError::err("Invalid log level.")),
         };
+
         let line = log_line(lua, words)?;
         if own.is_open() {
             own.log(level, &line)

@@ -89,6 +89,7 @@ pub(crate) fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error
     let raw = lua.globals();
     timed_compile::prepare(lua, &raw)?;
     let readonly = ReadonlyTables::new(lua)?;
+
     let globals = lua.create_table()?;
     copy_members(&raw, &globals, GLOBALS)?;
     let next: Function = raw.get("next")?;
@@ -98,6 +99,7 @@ pub(crate) fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error
     for (name, function) in basics(lua, bridge)? {
         globals.raw_set(name, function)?;
     }
+
     let missing = missing(lua)?;
     let shown = lua.create_table()?;
     shown.raw_set("__index", &missing)?;
@@ -115,8 +117,11 @@ pub(crate) fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error
         math.raw_set(name, function)?;
     }
     standard::add(lua, &math, &strings)?;
+
     globals.raw_set("loadstring", loadstring(lua, &front, bridge)?)?;
     lua.set_globals(front.clone())?;
+
+    // The prelude reads `loadstring` from `globals`, so it runs after that is set.
     let prelude = lua
         .load(PRELUDE)
         .set_name(SANDBOX_SOURCE)
@@ -130,6 +135,7 @@ pub(crate) fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error
         &tables,
         &coroutines,
     ))?;
+
     let run = raw.get("xpcall")?;
     let own = [
         ("string", &strings),
@@ -145,6 +151,7 @@ pub(crate) fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error
         own.into_iter().chain([("redis", api)]).chain(others),
     )?;
     protect_strings(lua, &readonly, &globals, &strings)?;
+
     Ok(Sandbox {
         globals,
         readonly_globals: front,
@@ -269,6 +276,7 @@ fn basics(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Funct
                 }
             },
         };
+
         match option.as_str() {
             "count" => Ok(Value::Number(lua.used_memory() as f64 / 1024.0)),
             "collect" => {
@@ -287,6 +295,7 @@ fn basics(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Funct
             )),
         }
     })?;
+
     let info = callback::create(lua, |lua, ()| Ok((lua.used_memory() / 1024) as f64))?;
     Ok(vec![("collectgarbage", collect), ("gcinfo", info)])
 }
@@ -314,6 +323,7 @@ pub(crate) fn integer(
         }
         Some(value) => value,
     };
+
     match lua.coerce_number(value.clone())? {
         Some(number) => Ok((number as i64).clamp(i64::from(i32::MIN), i64::from(i32::MAX))),
         None => {
@@ -342,6 +352,7 @@ fn random(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Funct
             ),
             _ => return Err(RaisedError::at_caller(lua, "wrong number of arguments")),
         };
+
         if low > high {
             return Err(RaisedError::bad_argument(
                 lua,
@@ -352,6 +363,7 @@ fn random(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Funct
         }
         Ok((fraction * (high - low + 1) as f64).floor() + low as f64)
     })?;
+
     let own = Rc::clone(bridge);
     let seed = callback::create(lua, move |lua, args: Variadic<Value>| {
         let seed = integer(lua, &args, 0, "randomseed", None)?;

@@ -106,11 +106,13 @@ pub fn parse<'a>(
     if prefix.len() > PREFIX_BYTES_MAX {
         return Err(RuleError::LongPrefix);
     }
+
     let mut scope = RuleScope {
         prefix: prefix.into(),
         db: None,
     };
     let mut options = RuleOptions::default();
+    // An option leaves this list when it is used, so a repeated one fails like an unknown one.
     let mut unused = vec![
         "DB", "GUARD", "REFRESH", "JITTER", "TTL", "MAXTTL", "EVICT", "COMPRESS",
     ];
@@ -126,6 +128,7 @@ pub fn parse<'a>(
             ));
         };
         let name = unused.swap_remove(at);
+
         let value = words.next().unwrap_or_default();
         match name {
             "DB" => scope.db = Some(number(name, value, DATABASES_MAX as u64 - 1)? as usize),
@@ -140,10 +143,12 @@ pub fn parse<'a>(
             _ => options.is_plain = !is_yes(name, value)?,
         }
     }
+
     if options.refresh && !options.guard && !unused.contains(&"GUARD") {
         return Err(RuleError::RefreshWithoutGuard);
     }
     options.guard |= options.refresh;
+
     // The server cannot tell a copy from a key that is the state itself, so the operator must say
     // where the copies are.
     if scope == RuleScope::default() {
@@ -157,6 +162,7 @@ pub fn parse<'a>(
             )));
         }
     }
+
     if options.max_ttl_seconds != 0 && options.ttl_seconds > options.max_ttl_seconds {
         return Err(RuleError::TtlAboveMax);
     }
@@ -256,6 +262,7 @@ impl fmt::Display for RuleOptions {
         if self.refresh {
             out.write_str(" REFRESH yes")?;
         }
+
         let jitter = u32::from(self.jitter_percent);
         for (name, number) in [
             ("JITTER", jitter),
@@ -266,6 +273,7 @@ impl fmt::Display for RuleOptions {
                 write!(out, " {name} {number}")?;
             }
         }
+
         if self.is_pinned {
             out.write_str(" EVICT no")?;
         }

@@ -110,6 +110,7 @@ fn check_restricted(
     if command.spec.has(NO_AUTH) || has_proposed {
         return Ok(());
     }
+
     let sentinel_rule = session
         .client
         .has(flag::SENTINEL_PORT)
@@ -127,6 +128,7 @@ fn check_restricted(
             command.full_name
         )));
     }
+
     let is_gateway = session.via_gateway() && worker.is_cluster_member;
     let login = &mut session.login;
     if let Some(user) = login
@@ -150,6 +152,7 @@ fn check_restricted(
         *user = current;
         login.version = worker.users_version;
     }
+
     let Some(user) = login.user.as_deref().filter(|user| !user.is_unrestricted()) else {
         // A client of the Sentinel port never counts as unrestricted, so its rules cost other
         // clients nothing.
@@ -158,6 +161,7 @@ fn check_restricted(
         }
         return Ok(());
     };
+
     let is_denied =
         |(command, args): &(&Command, OwnedArgs)| denial(user, command, args.as_args()).is_some();
     // Another node may run the transaction, and would not check it again.
@@ -173,6 +177,7 @@ fn check_restricted(
             "NOPERM ACL rules have changed since the commands were queued",
         ));
     }
+
     let Some(denied) = denial(user, command, args) else {
         return Ok(());
     };
@@ -223,6 +228,7 @@ fn deny(
         context,
     } = request;
     let Denied { reason, at } = denied;
+
     let (object, error) = match reason {
         DenialReason::Key
             if command.spec.hidden_keys.is_some() && pattern_option(args) == Some(at) =>
@@ -248,6 +254,7 @@ fn deny(
             Error::no_permission_for_command(name, &command.full_name),
         ),
     };
+
     record_denial(
         hub,
         &session.client,
@@ -279,6 +286,7 @@ pub(super) fn record_denial(
         object: text(object),
         user: text(user),
     };
+
     let config = hub.config.load();
     let hides = config.hide_user_data_from_log;
     let line = match reason {
@@ -297,6 +305,7 @@ pub(super) fn record_denial(
         ),
     };
     hub.audit(client, AuditEvent::Denial, line);
+
     let client = client_line(client, Some(context.command), now);
     hub.security
         .denials
@@ -362,6 +371,7 @@ pub(super) fn end_denied_feeds(hub: &Hub) {
             .find(name.as_bytes())
             .is_some_and(is_allowed)
     };
+
     for monitor in hub
         .clients
         .monitors()
@@ -370,6 +380,7 @@ pub(super) fn end_denied_feeds(hub: &Hub) {
     {
         monitor.kill();
     }
+
     let receivers = hub.persistence.status().receivers.clone();
     for receiver in receivers {
         if !may_run(&receiver.client, "psync") && !may_run(&receiver.client, "sync") {
@@ -401,6 +412,7 @@ fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Op
     {
         return Some(Denied::COMMAND);
     }
+
     // A script may ask about an incomplete request.
     if !spec.accepts(args.len()) {
         return None;
@@ -414,6 +426,7 @@ fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Op
             at: args.len() - 1,
         });
     }
+
     // SORT reads keys that its patterns name.
     let has_hidden_keys = spec
         .hidden_keys
@@ -430,10 +443,13 @@ fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Op
             at,
         });
     }
+
     let kind = spec.channels.filter(|_| !selector.has_all_channels())?;
     let has_channel = |name: &[u8]| {
         let mut patterns = selector.channels.iter().map(String::as_bytes);
         patterns.any(|pattern| {
+            // The client's pattern may cover more channels than a rule whose glob matches its text.
+            // So, as in Redis, it must equal the rule.
             if kind == ChannelArgs::Patterns {
                 pattern == name
             } else {
@@ -441,6 +457,7 @@ fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Op
             }
         })
     };
+
     let end = if kind == ChannelArgs::First {
         2
     } else {

@@ -27,6 +27,7 @@ pub fn check(startup: &mut Startup) -> Result<(), SettingError> {
         ..
     } = startup;
     warnings.extend(replaced_passwords(&access.settings, config));
+
     // The start reports invalid users when it loads them.
     let Ok(users) = read_configured(config) else {
         return Ok(());
@@ -37,6 +38,7 @@ pub fn check(startup: &mut Startup) -> Result<(), SettingError> {
     }) {
         return Ok(());
     }
+
     let Some(request) = access
         .settings
         .iter()
@@ -58,6 +60,7 @@ pub fn check(startup: &mut Startup) -> Result<(), SettingError> {
             .take()
             .map_or(Ok(()), |why| Err(SettingError(why)));
     };
+
     let last = |name: &str| {
         access
             .settings
@@ -87,6 +90,7 @@ pub fn check(startup: &mut Startup) -> Result<(), SettingError> {
             place(definition)
         )
     };
+
     Err(SettingError(format!(
         "{mistake}; for a server without a password, remove the other setting"
     )))
@@ -107,6 +111,7 @@ fn replaced_passwords(settings: &[Setting], config: &Config) -> Vec<String> {
                 .lines()
                 .all(|line| winner.text.lines().any(|kept| kept == line))
         };
+
         if let Some(winner) = file
             .or_else(|| last(&setting.name))
             .filter(|winner| !keeps(winner))
@@ -146,6 +151,7 @@ fn is_open_in(setting: &Setting, config: &Config) -> Option<bool> {
     } else {
         return None;
     };
+
     let is_definition = |line: &&str| line.split_whitespace().nth(1) == Some(DEFAULT_USER);
     let users = parse_file(
         lines.lines().find(is_definition)?,

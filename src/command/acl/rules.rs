@@ -141,6 +141,7 @@ fn join_selectors<'a>(words: impl Iterator<Item = &'a [u8]>) -> Result<Vec<Vec<u
         }
         is_open = (is_open || word.starts_with(b"(")) && !word.ends_with(b")");
     }
+
     match rules
         .last()
         .filter(|_| is_open)
@@ -162,6 +163,7 @@ fn apply_to_user(
     if let [kind @ (b'>' | b'<' | b'#' | b'!'), password @ ..] = rule {
         return apply_password(user, *kind, password);
     }
+
     let rule = std::str::from_utf8(rule).map_err(|_| SYNTAX)?;
     match rule.to_ascii_lowercase().as_str() {
         "" => {}
@@ -235,6 +237,7 @@ fn apply_to_selector(selector: &mut Selector, rule: &str) -> Result<(), &'static
     if !is_word(rule) {
         return Err(SYNTAX);
     }
+
     let lower = rule.to_ascii_lowercase();
     match lower.as_str() {
         "allkeys" | "~*" => selector.keys = vec![("*".to_owned(), permission::BOTH)],
@@ -307,6 +310,7 @@ fn add_command_rule(selector: &mut Selector, rule: String) -> Result<(), &'stati
     let table = registry::table();
     let allows = rule.starts_with('+');
     let name = &rule[1..];
+
     let commands: Vec<&Command> = if is_lacking(name) {
         // The rule stays in the text form, so that a saved file still suits Redis.
         Vec::new()
@@ -338,6 +342,7 @@ fn add_command_rule(selector: &mut Selector, rule: String) -> Result<(), &'stati
         };
         Vec::new()
     };
+
     for command in commands {
         selector.first_args.retain(|(id, _)| *id != command.id);
         if allows == selector.starts_with_all {
@@ -346,6 +351,7 @@ fn add_command_rule(selector: &mut Selector, rule: String) -> Result<(), &'stati
             selector.exceptions.insert(command.id);
         }
     }
+
     let is_replaced = |earlier: &str| {
         earlier
             .strip_prefix(name)

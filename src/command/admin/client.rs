@@ -303,6 +303,7 @@ fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     } else {
         return Err(Error::Syntax);
     };
+
     let mut text = String::with_capacity(clients.len() * 320);
     for client in clients.iter().filter(|client| is_in_view(cx, client)) {
         describe(cx, client, &mut text);
@@ -373,6 +374,7 @@ impl KillFilter {
             let Some(value) = args.get(at + 1) else {
                 return Err(Error::Syntax);
             };
+
             match args[at].to_ascii_lowercase().as_slice() {
                 b"id" => {
                     let id = parse_i64(value)
@@ -433,6 +435,7 @@ fn kill(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     } else {
         KillFilter::parse(args)?
     };
+
     if let Some(user) = filter
         .user
         .as_ref()
@@ -440,6 +443,8 @@ fn kill(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     {
         return Err(Error::err(format_args!("No such user '{user}'")));
     }
+
+    // The caller must still receive the reply, so its own connection is closed only after that.
     let own_id = cx.session.client.id;
     let mut killed = Vec::new();
     for client in matching_clients(cx, &filter) {
@@ -452,6 +457,7 @@ fn kill(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         killed.push(client);
     }
+
     if !killed.is_empty() {
         let addresses = || killed.iter().map(|client| &client.peer);
         cx.hub.record_action(
@@ -460,6 +466,7 @@ fn kill(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             addresses,
         );
     }
+
     if !old_form {
         cx.reply.integer(killed.len() as i64);
     } else if killed.is_empty() {
@@ -614,12 +621,14 @@ fn unblock(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             ));
         }
     };
+
     let id = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
     let client = u64::try_from(id).ok().and_then(|id| cx.hub.clients.get(id));
     // CLIENT UNBLOCK does not resume clients that CLIENT PAUSE suspended.
     let waiter = client
         .filter(|client| is_in_view(cx, client))
         .and_then(|client| cx.hub.clients.blocked.waiter_of(client.id));
+
     // A transaction holds shard locks, and a waiter's lock comes before these in the lock order:
     // only try it.
     let release = if cx.data.keeps_locks {

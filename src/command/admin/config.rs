@@ -102,6 +102,7 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         .map(checked_pattern)
         .collect::<Result<_, _>>()?;
     let found = cx.hub.config.get(&patterns);
+
     cx.reply.map(found.len());
     for (name, mut value) in found {
         // Backup scripts find the snapshot by this path, from another working directory.
@@ -132,6 +133,7 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         .chunks_exact(2)
         .map(|pair| (pair[0], pair[1]))
         .collect();
+
     if pairs.iter().any(|(name, value)| {
         name.eq_ignore_ascii_case(b"requirepass") && users::cluster_rejects(cx.hub, value)
     }) {
@@ -146,19 +148,27 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             .to_string(),
         ));
     }
+
+    // The agreed parameters come first: the command may have to retry while the cluster decides,
+    // and must not have changed the others by then.
     if cx.hub.cluster.is_enabled() && pairs.iter().any(|(name, _)| is_agreed(name)) {
         if agreed::change(cx, PARAMETERS, |cx| plan_agreed(cx.hub, &pairs))?.is_none() {
             return Ok(());
         }
         pairs.retain(|(name, _)| !is_agreed(name));
     }
-    // A parameter may affect every shard.
+
+    // A parameter may affect every shard, so the change locks shards itself.
     let hub = cx.hub;
     let outcome = locks::with_reservation(cx, || hub.config.set(&pairs));
     outcome.map_err(|error| Error::Custom(error.to_string()))?;
+
+    // The worker and the command hold copies from before the change, and the rest of the batch must
+    // see the new values.
     cx.worker.config.refresh();
     cx.worker.is_restricted |= cx.worker.config().required_replicas() > 0;
     cx.data.event_classes = hub.keyspace_events.enabled_classes();
+
     let settings = || {
         words
             .iter()
@@ -197,6 +207,7 @@ fn plan_agreed(hub: &Hub, pairs: &[(&[u8], &[u8])]) -> Result<agreed::Entries, E
         .config
         .preview(pairs)
         .map_err(|error| Error::Custom(error.to_string()))?;
+
     let mut entries = Vec::new();
     for param in pairs.iter().filter_map(|(name, _)| find(name)) {
         if AGREED.contains(&param.name) {
@@ -255,7 +266,6 @@ fn resetstat(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 }
 
 fn rewrite(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    // A concurrent CONFIG SET locks shards while it holds the lock that this call needs.
     let hub = cx.hub;
     let unsaved = users::unsaved(hub);
     let lines = |users: &UserRules| {
@@ -274,11 +284,15 @@ fn rewrite(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         users: unsaved.as_ref().map(lines),
         primary,
     };
+
+    // A concurrent CONFIG SET locks shards while it holds the lock that the rewrite needs, so the
+    // command must not hold a shard's lock meanwhile.
     let outcome = locks::with_reservation(cx, || hub.config.rewrite(&commands));
     let has_written_users = outcome.map_err(|error| Error::Custom(error.to_string()))?;
     if let Some(saved) = unsaved.filter(|_| has_written_users) {
         users::mark_saved(hub, saved);
     }
+
     cx.reply.ok();
     Ok(())
 }

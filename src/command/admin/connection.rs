@@ -190,6 +190,7 @@ fn hello(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             _ => return Err(Error::NoProto),
         },
     };
+
     let mut credentials = None;
     let mut name = None;
     let mut at = 2;
@@ -211,12 +212,16 @@ fn hello(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             )));
         }
     }
+
     if let Some((user, password)) = credentials {
         authenticate(cx, user, password)?;
     }
     if !cx.session.authenticated && !cx.hub.allows_anonymous_discovery(&cx.session.client) {
         return Err(Error::NoAuthHello);
     }
+
+    // The name and the protocol change only after all checks, so a failed HELLO leaves them as they
+    // were.
     if let Some(name) = name {
         set_name(&cx.session.client, name);
     }
@@ -247,6 +252,7 @@ fn describe_server(cx: &mut Cx<'_>) {
     };
     let is_replica = cx.hub.persistence.status().primary.is_some();
     let zone = &cx.worker.config().cluster_zone;
+
     let reply = &mut *cx.reply;
     reply.map(6 + usize::from(!is_sentinel) + usize::from(!zone.is_empty()));
     reply.bulk_str("server");
@@ -287,6 +293,7 @@ fn ping(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if args.len() > 2 {
         return Err(Error::wrong_arity("ping"));
     }
+
     // Load balancers in front of gateways must avoid a node that cannot serve, as they avoid a
     // replica with outdated data in Redis. The client port still answers, because clients of the
     // cluster and liveness probes rely on it.
@@ -301,6 +308,7 @@ fn ping(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         return Err(Error::ClusterDown);
     }
+
     // Health checks wait for PONG before they start the services that need the keys.
     if cx.hub.persistence.is_restricted() && !cx.session.is_internal() {
         if cx.hub.persistence.has(Restriction::Loading) {
@@ -308,6 +316,7 @@ fn ping(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         restrictions::check_not_refused(cx.hub)?;
     }
+
     if cx.session.client.has(flag::PUBSUB) && cx.reply.proto() == Proto::Resp2 {
         cx.reply.array(2);
         cx.reply.bulk_str("pong");

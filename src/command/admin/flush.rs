@@ -136,6 +136,7 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>, lazil
     let cover = Cover::begin(cx);
     let began = cx.hub.clock.unix_time();
     let dirty_before = cx.data.dirty;
+
     let mut detached = Vec::new();
     let mut removed_in_place = 0;
     for number in numbers {
@@ -154,10 +155,15 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>, lazil
         }
     }
     cx.data.dirty += removed_in_place as u64;
+
+    // The cover begins the reply and needs the locks of the write, so it ends before they are
+    // released.
     let covered = cover.map(|cover| cover.finish(cx));
+
     invalidate_client_caches(cx);
     cx.data.dirty += detached.iter().map(|db| db.entries() as u64).sum::<u64>();
     let keys = cx.data.dirty - dirty_before;
+
     // Freeing memory takes long, so a transaction leaves it to the background thread while it holds
     // the locks.
     if !lazily && !cx.data.keeps_locks {
@@ -168,6 +174,7 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>, lazil
             cx.hub.keyspace.dropper.drop_db(db);
         }
     }
+
     if covered.is_some() {
         // The gateway records one event with the sum of all nodes, and replies OK.
         cx.reply.integer(keys as i64);
@@ -244,6 +251,7 @@ fn flush_some_slots(cx: &mut Cx<'_>, cover: &Cover) -> bool {
     {
         return false;
     }
+
     let hash_slots = || cover.slots.iter().filter(|slot| slot.is_hash_slot());
     let shard_map = cx.hub.keyspace.shard_map();
     let entries_of = |slot: Slot| {
@@ -257,6 +265,7 @@ fn flush_some_slots(cx: &mut Cx<'_>, cover: &Cover) -> bool {
     if entries > FLUSHED_IN_PLACE_MAX {
         return false;
     }
+
     for slot in hash_slots() {
         cx.data.with_shard(shard_map.shard_of(slot), |shard| {
             if let Some(db) = shard.existing_db_mut(0) {
@@ -289,6 +298,7 @@ fn swapdb(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             Error::GatewaySwapdb
         });
     }
+
     let number = |text: &[u8]| parse_i64(text).and_then(|number| i32::try_from(number).ok());
     let first = number(&args[1]).ok_or(Error::InvalidFirstDb)?;
     let second = number(&args[2]).ok_or(Error::InvalidSecondDb)?;
@@ -296,6 +306,7 @@ fn swapdb(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if !(0..databases).contains(&first) || !(0..databases).contains(&second) {
         return Err(Error::DbOutOfRange);
     }
+
     if first != second {
         let now_ms = cx.now_ms;
         cx.data
@@ -305,6 +316,7 @@ fn swapdb(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.hub.keyspace.curve.flush(second as usize);
         invalidate_client_caches(cx);
     }
+
     cx.data.dirty += 1;
     cx.reply.ok();
     Ok(())

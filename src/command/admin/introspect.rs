@@ -362,6 +362,7 @@ fn write_info(reply: &mut Reply, entry: &Command) {
     reply.array(10);
     reply.bulk_str(&entry.full_name);
     reply.integer(i64::from(spec.arity));
+
     let flags = FLAG_NAMES.iter().filter(|(bit, _)| spec.has(*bit));
     write_names(reply, flags.map(|(_, name)| *name), "");
     reply.integer(i64::from(spec.legacy_keys.first));
@@ -370,6 +371,7 @@ fn write_info(reply: &mut Reply, entry: &Command) {
     let categories = category::NAMES.iter();
     let categories = categories.filter(|(bit, _)| spec.categories & bit != 0);
     write_names(reply, categories.map(|(_, name)| *name), "@");
+
     reply.set(spec.tips.len());
     for tip in spec.tips {
         reply.bulk_str(tip);
@@ -378,6 +380,7 @@ fn write_info(reply: &mut Reply, entry: &Command) {
     for rule in spec.key_specs {
         write_key_spec(reply, rule);
     }
+
     let subcommands = registry::table().subcommands(entry);
     if subcommands.is_empty() {
         // Redis writes an empty list as a set.
@@ -411,6 +414,7 @@ fn write_key_spec(reply: &mut Reply, rule: &KeySpec) {
     }
     reply.bulk_str("flags");
     write_key_flags(reply, rule.flags);
+
     reply.bulk_str("begin_search");
     reply.map(2);
     match rule.begin_search {
@@ -427,6 +431,7 @@ fn write_key_spec(reply: &mut Reply, rule: &KeySpec) {
         }
         BeginSearch::Unknown => write_rule(reply, "unknown", &[]),
     }
+
     reply.bulk_str("find_keys");
     reply.map(2);
     match rule.find_keys {
@@ -494,11 +499,13 @@ fn write_docs(reply: &mut Reply, entry: &Command) {
         !spec.args.is_empty(),
         !spec.subcommands.is_empty(),
     ];
+
     reply.map(4 + optional.iter().filter(|&&present| present).count());
     write_text(reply, "summary", spec.summary);
     write_text(reply, "since", spec.since);
     write_text(reply, "group", spec.group.name());
     write_text(reply, "complexity", spec.complexity);
+
     if marked {
         reply.bulk_str("doc_flags");
         let marks = [(deprecated, "deprecated"), (spec.system, "syscmd")];
@@ -510,6 +517,7 @@ fn write_docs(reply: &mut Reply, entry: &Command) {
     if replaced {
         write_text(reply, "replaced_by", spec.replaced_by);
     }
+
     if !spec.history.is_empty() {
         reply.bulk_str("history");
         reply.set(spec.history.len());
@@ -518,6 +526,7 @@ fn write_docs(reply: &mut Reply, entry: &Command) {
             write_text(reply, version, change);
         }
     }
+
     if !spec.args.is_empty() {
         write_args(reply, spec.args);
     }
@@ -561,6 +570,7 @@ fn write_arg(reply: &mut Reply, arg: &Arg) {
     let texts = texts.iter().filter(|(_, text)| !text.is_empty());
     // Only arguments without parts have a text to display.
     let whole = !arg.args.is_empty();
+
     let pairs = 3 + texts.clone().count() + usize::from(arg.key_spec_index.is_some());
     reply.map(pairs + usize::from(marked));
     write_text(reply, "name", arg.name);
@@ -568,6 +578,7 @@ fn write_arg(reply: &mut Reply, arg: &Arg) {
     if !whole {
         write_text(reply, "display_text", arg.display_text());
     }
+
     if let Some(index) = arg.key_spec_index {
         reply.bulk_str("key_spec_index");
         reply.integer(index as i64);

@@ -212,6 +212,7 @@ fn doctor(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
             "No event took {threshold_ms} ms or more since the last reset."
         );
     }
+
     for event in &events {
         let count = event.samples.len() as u64;
         let mean_ms = event
@@ -229,6 +230,7 @@ fn doctor(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
             advice(event.name)
         );
     }
+
     cx.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
@@ -258,6 +260,7 @@ fn graph(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             "No samples available for event '{name}'"
         )));
     };
+
     let left_out = event.samples.len().saturating_sub(GRAPH_COLUMNS);
     let shown: Vec<LatencySample> = event.samples.iter().skip(left_out).copied().collect();
     let highest_ms = shown
@@ -267,6 +270,7 @@ fn graph(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         .unwrap_or(0)
         .max(1);
     let lowest_ms = shown.iter().map(|sample| sample.took_ms).min().unwrap_or(0);
+
     let mut text = format!(
         "{} - high {highest_ms} ms, low {lowest_ms} ms\n\n",
         event.name
@@ -280,6 +284,7 @@ fn graph(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         text.push_str(line.trim_end());
         text.push('\n');
     }
+
     let ago_s = |at: Option<&LatencySample>| {
         at.map_or(0, |sample| {
             (cx.now_ms / 1000).saturating_sub(sample.at_seconds)
@@ -292,6 +297,7 @@ fn graph(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         "{} samples, from {first_s} s ago to {last_s} s ago",
         shown.len()
     );
+
     cx.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
@@ -299,6 +305,7 @@ fn graph(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn histogram(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let totals = cx.hub.stats.totals();
     let (recent, _) = cx.hub.stats.baseline.since(&totals, Default::default());
+
     let mut selected: Vec<&Command> = Vec::new();
     if args.len() == 2 {
         selected.extend(registry::table().all());
@@ -310,6 +317,7 @@ fn histogram(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         selected.push(entry);
         selected.extend(registry::table().subcommands(entry));
     }
+
     let mark = cx.reply.deferred_array();
     let mut shown = 0;
     for entry in selected {

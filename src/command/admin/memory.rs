@@ -162,6 +162,7 @@ impl MemoryTotals {
             reusable: shown(hub.keyspace.reusable_bytes()),
             databases: Vec::new(),
         };
+
         cx.data.for_each_shard(|_, shard| {
             sums.backlog += shard.log_buffer_bytes() as u64;
             for (number, db) in shard.dbs().filter(|(_, db)| db.entries() > 0) {
@@ -218,6 +219,7 @@ fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let accounted = cx.hub.process.resident.accounted_bytes(used);
     let overhead = sums.overhead();
     let dataset = used.saturating_sub(overhead);
+
     let head = [
         ("peak.allocated", StatValue::Bytes(sums.peak)),
         ("total.allocated", StatValue::Bytes(used)),
@@ -268,6 +270,7 @@ fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         ("fragmentation", ratio(resident, accounted)),
         ("fragmentation.bytes", difference(resident, accounted)),
     ];
+
     cx.reply.map(head.len() + sums.databases.len() + tail.len());
     for (name, value) in &head {
         write(cx.reply, name, value);
@@ -306,6 +309,7 @@ fn doctor(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     const REPORT_MIN_BYTES: u64 = 5 << 20;
     let sums = MemoryTotals::of(cx);
     let limit = cx.hub.keyspace.limit_bytes();
+
     let mut text = String::new();
     if sums.used < REPORT_MIN_BYTES {
         text.push_str("There is too little data to judge the memory usage.\n");
@@ -339,6 +343,7 @@ fn doctor(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
             text.push_str("No memory problem was found.\n");
         }
     }
+
     cx.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }

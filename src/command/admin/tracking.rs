@@ -152,6 +152,7 @@ impl<'a> TrackingRequest<'a> {
         let client = &cx.session.client;
         let caching = &cx.session.caching;
         let is = |mode| client.has(flag::TRACKING) && caching.mode == mode;
+
         if !options.bcast && !prefixes.is_empty() {
             return Err(Error::Fixed(
                 "ERR PREFIX option requires BCAST mode to be enabled",
@@ -179,6 +180,7 @@ impl<'a> TrackingRequest<'a> {
                  re-enabling it with a different mode.",
             ));
         }
+
         if options.bcast {
             check_prefixes(prefixes, &cx.hub.tracking.prefixes_of(client))?;
         }
@@ -195,6 +197,7 @@ fn check_prefixes(prefixes: &[&[u8]], known: &[Box<[u8]>]) -> Result<(), Error> 
             String::from_utf8_lossy(other)
         )))
     };
+
     // In sorted order, some neighbours overlap if any two prefixes do. The position of a known one
     // is `None`.
     let new = prefixes
@@ -207,6 +210,7 @@ fn check_prefixes(prefixes: &[&[u8]], known: &[Box<[u8]>]) -> Result<(), Error> 
         .chain(new)
         .collect();
     sorted.cold_sort();
+
     match sorted
         .windows(2)
         .find(|pair| pair[1].0.starts_with(pair[0].0))
@@ -241,6 +245,7 @@ fn start(cx: &mut Cx<'_>, request: &TrackingRequest<'_>) {
         collect_invalidations(cx);
         send_invalidations(cx, false);
     }
+
     let tracking = &cx.hub.tracking;
     let client = &cx.session.client;
     let number = tracking.start(client, request.options);
@@ -258,6 +263,7 @@ fn start(cx: &mut Cx<'_>, request: &TrackingRequest<'_>) {
             tracking.feeds.open_missing();
         }
     }
+
     let has_override = cx.session.caching.has_override;
     cx.session.caching = CachingState {
         on: !request.options.bcast,
@@ -265,6 +271,7 @@ fn start(cx: &mut Cx<'_>, request: &TrackingRequest<'_>) {
         has_override,
         tracking_id: number,
     };
+
     // A transaction has already locked all shards, as the spec requires.
     cx.data
         .for_each_shard(|_, shard| shard.set_modified_keys_enabled(true));
@@ -304,6 +311,7 @@ fn caching(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             "CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
         ));
     }
+
     let (mode, refusal) = match args[2].to_ascii_lowercase().as_slice() {
         b"yes" => (
             CachingMode::OptIn,
@@ -318,6 +326,7 @@ fn caching(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.session.caching.mode != mode {
         return Err(Error::Fixed(refusal));
     }
+
     cx.session.caching.has_override = true;
     cx.reply.ok();
     Ok(())
@@ -348,6 +357,7 @@ fn tracking_info(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         ("noloop", client.has(flag::TRACKING_NOLOOP)),
         ("broken_redirect", client.has(flag::TRACKING_BROKEN)),
     ];
+
     let reply = &mut *cx.reply;
     reply.map(3);
     reply.bulk_str("flags");
@@ -355,6 +365,7 @@ fn tracking_info(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     for (word, _) in words.iter().filter(|(_, applies)| *applies) {
         reply.bulk_str(word);
     }
+
     reply.bulk_str("redirect");
     reply.integer(redirect_of(client));
     reply.bulk_str("prefixes");

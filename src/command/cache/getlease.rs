@@ -122,9 +122,11 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             "a key with a fill lease can have at most {FILL_LEASE_KEY_BYTES_MAX} bytes"
         )));
     }
+
     if wait::has_waited(cx) {
         cx.data.stop_counting_reads();
     }
+
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
     let open = cx
@@ -147,6 +149,7 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         return Ok(());
     }
+
     let fresh = get_string(cx, &key)?;
     let rule = cx.data.rule(key.bytes);
     let db = cx.data.db(&key);
@@ -155,6 +158,7 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         Some(fresh) => open.is_none() && is_refresh_time(db, fresh, now_ms),
         None => promised.is_none(),
     };
+
     cx.reply.array(3);
     cx.reply.bulk_str(match (fresh, found) {
         (Some(_), _) => "hit",
@@ -162,6 +166,7 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         (None, None) => "miss",
     });
     write_value(cx.reply, db, found);
+
     if wait::has_waited(cx) {
         // A waiter that gets the fill lease has not timed out: it is the only one to load.
         cx.count_wait(
@@ -169,13 +174,17 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             (found.is_none() && !gets_fill_lease).then_some(options.wait_ms),
         );
     }
+
     if !gets_fill_lease {
+        // This caller has a value only because a stale entry was served, or because it has waited
+        // for a fill. Without that, it would have loaded the value itself.
         if found.is_some() && (fresh.is_none() || wait::has_waited(cx)) {
             cx.worker.stats.saved_loads.add(1);
         }
         cx.reply.null();
         return Ok(());
     }
+
     let token = cx.worker.rng.next_u64();
     open_fill_lease(
         cx,
@@ -207,6 +216,7 @@ fn waits_for_holder(
     {
         return Ok(false);
     }
+
     // If the holder has died, a waiter takes over at the end of the fill lease.
     let fill = FillWait {
         recheck_ms: fill_lease.terms.period.end_ms(),

@@ -167,6 +167,7 @@ fn write_rule(reply: &mut Reply, rule: &Rule) {
         is_plain,
     } = rule.options;
     let yes_or_no = |is_yes: bool| if is_yes { "yes" } else { "no" };
+
     reply.map(10);
     reply.bulk_str("prefix");
     reply.bulk(&rule.scope.prefix);

@@ -114,6 +114,7 @@ pub(super) fn stats(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if args.len() > 3 {
         return Err(Error::wrong_arity("prefix|stats"));
     }
+
     let wanted = args.get(2).unwrap_or_default();
     let may_read = key_reader(cx.hub, cx.session);
     let rules = cx.hub.rules.load();
@@ -123,6 +124,7 @@ pub(super) fn stats(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         rule_rows: BTreeMap::new(),
         sampled_rows: BTreeMap::new(),
     };
+
     for rule in rules
         .all()
         .iter()
@@ -130,11 +132,13 @@ pub(super) fn stats(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     {
         report.add(rule.scope.clone(), true, rule.stats.counts_since_reset());
     }
+
     let mut waiting = cx.hub.key_shapes.prefixes(cx.unix_time());
-    // A prefix is a part of the names of keys.
+    // A prefix reveals a part of the names of keys, so a user sees only those that it may read.
     let is_shown = |prefix: &[u8]| prefix.starts_with(wanted) && may_read(prefix);
     waiting.retain(|waits| is_shown(&waits.prefix));
     waiting.truncate(WAITING_ROWS_MAX);
+
     let mut sampled = cx.hub.stats.usage.prefixes();
     sampled.retain(|used| {
         let has_rule = rules
@@ -145,6 +149,7 @@ pub(super) fn stats(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             .any(|waits| waits.db == used.db && waits.prefix == used.name);
         (!has_rule || has_waits) && is_shown(&used.name)
     });
+
     for used in sampled.into_iter().take(SAMPLED_ROWS_MAX) {
         let counts = RuleCounts {
             hits: used.details.hits,
@@ -160,11 +165,15 @@ pub(super) fn stats(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             counts,
         );
     }
+
     for mut waits in waiting {
         waits.stopped_shapes.retain(|shape| may_read(shape));
         report.add_waits(waits);
     }
+
+    // `add_sizes` adds only to rows that exist, so it follows the last new row.
     let has_all_keys = add_sizes(cx, &mut report, may_read);
+
     cx.reply.array(report.rows.len());
     for row in &report.rows {
         write_row(cx.reply, row, has_all_keys);
@@ -194,6 +203,7 @@ fn add_sizes(cx: &mut Cx<'_>, report: &mut Report<'_>, may_read: impl Fn(&[u8]) 
             }
         });
     });
+
     // A sample misses most of the few very large keys, but those that are in use matter most.
     let hot_keys = cx.hub.stats.usage.hot_keys(cx.worker.clock.mono_time());
     for hot in hot_keys.iter().filter(|hot| may_read(&hot.name)) {
@@ -213,6 +223,7 @@ fn add_sizes(cx: &mut Cx<'_>, report: &mut Report<'_>, may_read: impl Fn(&[u8]) 
             });
         }
     }
+
     has_all_keys
 }
 
@@ -234,6 +245,7 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
         ("load_p50_ms", cost_percentile_ms(&counts.costs, 50)),
         ("load_p99_ms", cost_percentile_ms(&counts.costs, 99)),
     ];
+
     let write_number = |reply: &mut Reply, name: &str, number: Option<u64>| {
         reply.bulk_str(name);
         match number {
@@ -241,6 +253,7 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
             None => reply.null(),
         }
     };
+
     reply.map(numbers.len() + 7);
     reply.bulk_str("prefix");
     reply.bulk(&row.scope.prefix);
@@ -250,6 +263,7 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
     for (name, number) in numbers {
         write_number(reply, name, number);
     }
+
     reply.bulk_str("compression_ratio");
     match row.plain_bytes {
         0 => reply.null(),
@@ -266,6 +280,7 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
         reply.bulk(key);
         reply.integer(*bytes as i64);
     }
+
     let reads: &[&str] = if row.is_rule {
         &[]
     } else {
@@ -276,6 +291,7 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
     } else {
         &["keys", "bytes", "compression_ratio", "largest_keys"]
     };
+
     reply.bulk_str("estimated");
     reply.array(reads.len() + sizes.len());
     for name in reads.iter().chain(sizes) {

@@ -134,6 +134,7 @@ fn start(
             "TRYAGAIN {PURGES_MAX} purges are running; try again later"
         )));
     }
+
     let table_version = cover.as_ref().map(|cover| cover.table_version);
     let slots = match (cover, cx.slot) {
         (Some(cover), _) => cover.slots,
@@ -158,16 +159,19 @@ fn finish(cx: &mut Cx<'_>, args: Args<'_>, running: RunningPurge) -> Result<(), 
         began,
         ..
     } = running;
+
     cx.data.dirty += purge.removed();
     // Another client may have removed a matching key, and a failover must not bring that back
     // either.
     let purged = purge.purged_slots();
     cx.hub.replication.note_writes(|slot| purged.contains(slot));
     acks::note_all_writes(cx.hub, &mut cx.session.replicated_writes);
+
     if cx.hub.clients.blocked.any() {
         cx.data
             .for_each_shard(|_, shard| shard.take_ready_keys(&mut cx.worker.ready_keys));
     }
+
     if let Some(table_version) = table_version {
         Cover {
             slots: purged,
@@ -191,6 +195,7 @@ fn finish(cx: &mut Cx<'_>, args: Args<'_>, running: RunningPurge) -> Result<(), 
         };
         cx.hub.record_removal(&cx.session.client, removal);
     }
+
     cx.reply.integer(purge.removed() as i64);
     Ok(())
 }

@@ -24,12 +24,15 @@ pub(crate) fn begin<'a>(cx: &mut Cx<'a>, spec: &Spec, args: Args<'_>) -> Option<
     if spec.script.is_some() || !spec.has_keys() || cx.session.is_internal() {
         return None;
     }
+
     let stride = args.len().div_ceil(SAMPLED_ARGS_MAX) as u64;
     let weight = weight * stride;
+    // With a fixed start, the keys at some positions of a request would never be sampled.
     let first = cx.worker.rng.below(stride);
     let mut number = first;
     let hub = cx.hub;
     let shard_map = hub.keyspace.shard_map();
+
     // A command whose keys are unknown will fail.
     let _ = keys::for_each_key(spec, args, |at, flags| {
         number += 1;
@@ -46,6 +49,7 @@ pub(crate) fn begin<'a>(cx: &mut Cx<'a>, spec: &Spec, args: Args<'_>) -> Option<
                 .db(&key)
                 .recent_misses
                 .take_repeats(key.hashed.hash, weight, cx.now_ms);
+
         let used = KeyUse {
             db: cx.data.db,
             key,
@@ -54,6 +58,7 @@ pub(crate) fn begin<'a>(cx: &mut Cx<'a>, spec: &Spec, args: Args<'_>) -> Option<
         };
         hub.stats.usage.record(used, shard_map, now);
     });
+
     Some(ReadSample {
         usage: &hub.stats.usage,
         shard_map,
@@ -95,6 +100,7 @@ fn simulate_keys(cx: &Cx<'_>, spec: &Spec, args: Args<'_>) {
         if !curve.samples(hash) {
             return;
         }
+
         let key = cx.data.key(bytes);
         let sampled = SampledKey {
             db: cx.data.db,

@@ -44,10 +44,12 @@ pub(super) fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let wanted = parse_i64(&args[3]).ok_or(Error::NotAnInteger)?;
     let slot = slot_from_number(number).zip(usize::try_from(wanted).ok());
     let (slot, wanted) = slot.ok_or(Error::Fixed("ERR Invalid slot or number of keys"))?;
+
     if !is_served_here(cx, slot) {
         cx.reply.array(0);
         return Ok(());
     }
+
     let Cx {
         hub,
         data,
@@ -58,6 +60,7 @@ pub(super) fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let shard_map = hub.keyspace.shard_map();
     let shard = shard_map.shard_of(slot);
     let local = shard_map.slot_in_shard(slot);
+
     let mark = reply.deferred_array();
     let mut found = 0;
     let mut next = Some(ScanCursor {
@@ -78,6 +81,7 @@ pub(super) fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             next
         });
     }
+
     reply.close_array(mark, found);
     Ok(())
 }
@@ -145,6 +149,7 @@ pub(super) fn stats(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         limit,
         order,
     } = parse_slot_stats(args)?;
+
     let view = cx.hub.cluster.router.view();
     let mut counts = count_by_slot(
         cx,
@@ -152,6 +157,7 @@ pub(super) fn stats(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             .filter_map(Slot::new)
             .filter(|slot| view.is_local(*slot)),
     );
+
     match order {
         SlotStatsOrder::BySlot => counts.sort_unstable_by_key(|(slot, _)| *slot),
         SlotStatsOrder::FewestFirst => counts.sort_unstable_by_key(|(slot, keys)| (*keys, *slot)),
@@ -160,6 +166,7 @@ pub(super) fn stats(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
     }
     counts.truncate(limit);
+
     cx.reply.array(counts.len());
     for (slot, keys) in counts {
         cx.reply.array(2);
@@ -193,6 +200,7 @@ fn parse_slot_stats(args: Args<'_>) -> Result<SlotStatsQuery, Error> {
             order: SlotStatsOrder::BySlot,
         });
     }
+
     if !args[2].eq_ignore_ascii_case(b"orderby") {
         return Err(Error::bad_subcommand("cluster", &args[1]));
     }
@@ -201,6 +209,7 @@ fn parse_slot_stats(args: Args<'_>) -> Result<SlotStatsQuery, Error> {
             "ERR Unrecognized sort metric for ORDERBY: only key-count is known.",
         ));
     }
+
     let mut limit = None;
     let mut order = None;
     let mut options = Options::new(args.from_index(4));
@@ -217,6 +226,7 @@ fn parse_slot_stats(args: Args<'_>) -> Result<SlotStatsQuery, Error> {
             ));
         }
     }
+
     Ok(SlotStatsQuery {
         slots: 0..=SLOT_COUNT as u16 - 1,
         limit: limit.unwrap_or(SLOT_COUNT),

@@ -58,10 +58,12 @@ fn write_redis_fields(cx: &Cx<'_>, view: &RoutingView, lines: &mut FieldLines) {
     let my_epoch = table
         .index_of(id_of(cx.hub, view))
         .map_or(0, |place| epoch_of(table, place));
+
     let counters = &cx.hub.cluster.counters;
     let serves = is_leased(cx) && is_fully_assigned(table);
     lines.field("cluster_state", if serves { "ok" } else { "fail" });
     lines.field("cluster_slots_assigned", assigned);
+
     let failed: u32 = table
         .members
         .iter()
@@ -71,6 +73,7 @@ fn write_redis_fields(cx: &Cx<'_>, view: &RoutingView, lines: &mut FieldLines) {
     lines.field("cluster_slots_ok", assigned - pending - failed);
     lines.field("cluster_slots_pfail", pending);
     lines.field("cluster_slots_fail", failed);
+
     lines.field("cluster_known_nodes", table.members.len().max(1));
     lines.field(
         "cluster_size",
@@ -78,6 +81,7 @@ fn write_redis_fields(cx: &Cx<'_>, view: &RoutingView, lines: &mut FieldLines) {
     );
     lines.field("cluster_current_epoch", table.version);
     lines.field("cluster_my_epoch", my_epoch);
+
     lines.field(
         "cluster_stats_messages_sent",
         counters.gossip_sent_messages.load(Ordering::Relaxed),
@@ -104,8 +108,10 @@ fn write_larder_fields(
     } else {
         status.cluster_id
     };
+
     lines.field("cluster_name", name);
     lines.field("cluster_id", cluster);
+
     let (state, reason) = status.state(!left.is_zero());
     let loading = cx.hub.persistence.load_progress(cx.unix_time());
     lines.field("cluster_node_state", state.name());
@@ -113,6 +119,7 @@ fn write_larder_fields(
         "cluster_node_state_reason",
         sanitize_value(loading.as_deref().unwrap_or(reason)),
     );
+
     lines.field("cluster_table_version", table.version);
     lines.field("cluster_generation", table.recoveries());
     lines.field("cluster_format_level", table.level);
@@ -120,6 +127,7 @@ fn write_larder_fields(
         "cluster_table_digest",
         format_args!("{:016x}", digest(view)),
     );
+
     lines.field(
         "cluster_leader",
         status.leader.map_or_else(String::new, |id| id.to_string()),
@@ -131,6 +139,7 @@ fn write_larder_fields(
         "cluster_members_alive",
         reachable_member_count(table, status),
     );
+
     lines.field("cluster_lease_ms", millis(left));
     lines.field(
         "cluster_slots_owned",
@@ -143,11 +152,13 @@ fn write_larder_fields(
     );
     lines.field("cluster_slots_misplaced", table.misplaced_slots().len());
     lines.field("cluster_replicas", table.replicas);
+
     let slots = SlotCounts::of(table, id_of(cx.hub, view));
     lines.field("cluster_slots_replicated", slots.owned - slots.unreplicated);
     lines.field("cluster_slots_copied", slots.copied);
     lines.field("cluster_slots_under_replicated", table.under_replicated());
     lines.field("cluster_replica_lag_ms", millis(status.replica_lag));
+
     let situation = status.situation(table);
     lines.field(
         "cluster_drain_free_bytes",
@@ -166,11 +177,13 @@ fn write_larder_fields(
         "cluster_rebalance_eta_ms",
         left.map_or_else(String::new, |left| millis(left).to_string()),
     );
+
     lines.field("cluster_migrations_active", table.migrations().len());
     lines.field("cluster_stats_redirects", cx.hub.stats.redirects());
     for (name, count) in cx.hub.cluster.counters.by_name() {
         lines.field(&format!("cluster_stats_{name}"), count);
     }
+
     let held = cx.hub.cluster.pause_times();
     lines.field("cluster_stats_migration_pauses", held.count());
     lines.field(
@@ -274,15 +287,18 @@ pub(super) fn migrations(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         .copy_progress()
         .started_at
         .unwrap_or(cx.unix_time());
+
     let mut own = view.table.migrations();
     own.retain(|migration| migration.source == me || migration.target == me);
     // CLUSTER DATABASES shows the others.
     own.retain(|migration| usize::from(migration.start) < SLOT_COUNT);
+
     cx.reply.array(own.len());
     for migration in own {
         let slots = SlotSet::from_ranges(&[(migration.start, migration.end)]);
         let arrived = slots.intersection(&view.table.in_sync_slots(migration.target));
         let ranges = format!("{}-{}", migration.start, migration.end);
+
         let mut count = |slots: &SlotSet| -> u64 {
             slots
                 .to_ranges()
@@ -293,6 +309,7 @@ pub(super) fn migrations(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         // Only the source shows its keys.
         let keys = count(&arrived);
         let keys_total = count(&slots);
+
         cx.reply.map(10);
         write_text_field(
             cx,

@@ -98,17 +98,20 @@ pub(super) fn nodes(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let me = my_id(cx.hub, &view);
     let network = cx.session.network;
     let mut unreachable = unreachable_members(cx.hub, &view.table);
+
     if view.table.member(me).is_none() {
         let mut text = unregistered_node_line(cx, me);
         text.push_str(&node_lines(&view.table, network, me, &unreachable));
         cx.reply.verbatim("txt", text.as_bytes());
         return Ok(());
     }
+
     await_lease(cx)?;
     // Without a lease the map may be outdated, and this node cannot serve its slots.
     if !is_leased(cx) {
         unreachable.push(me);
     }
+
     if unreachable.is_empty() {
         let at = cache_index(NODES, Proto::Resp2, network);
         let text = view.cached_replies[at]
@@ -249,6 +252,7 @@ fn write_shards(
     reply.array(table.members.len());
     for member in &table.members {
         let ranges = table.merged_ranges(member.id);
+
         reply.map(2);
         reply.bulk_str("slots");
         reply.array(2 * ranges.len());
@@ -256,6 +260,7 @@ fn write_shards(
             reply.integer(start.into());
             reply.integer(end.into());
         }
+
         reply.bulk_str("nodes");
         reply.array(1);
         let (host, port) = member.client_address.endpoint_for(network);
@@ -273,6 +278,7 @@ fn write_shards(
             reply.bulk_str("hostname");
             reply.bulk_str(hostname);
         }
+
         reply.bulk_str("role");
         reply.bulk_str("master");
         reply.bulk_str("replication-offset");
@@ -354,12 +360,14 @@ fn node_line(
         peer_address: peer,
         ..
     } = member;
+
     let myself = if *id == me { "myself," } else { "" };
     let link = if *id != me && (unreachable.contains(id) || !member.is_present()) {
         "disconnected"
     } else {
         "connected"
     };
+
     let (host, port) = client.endpoint_for(network);
     let hostname = client
         .hostname_for(network)
@@ -388,6 +396,7 @@ fn node_lines(
             None => "master -",
         };
         text.push_str(&node_line(table, member, network, me, role, unreachable));
+
         for (start, end) in table.merged_ranges(member.id) {
             // Writing to a string cannot fail.
             let _ = if start == end {

@@ -157,24 +157,31 @@ fn dump_value(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = RestoreOptions::parse(args.from_index(4))?;
+
+    // As in Redis, BUSYKEY takes precedence over the errors of the TTL and the payload.
     let key = cx.data.key(&args[1]);
     find_replaced(cx, &key, options)?;
     let ttl_ms = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
     let ttl_ms =
         u64::try_from(ttl_ms).map_err(|_| Error::Fixed("ERR Invalid TTL value, must be >= 0"))?;
+
     if cx.hub.keyspace.limit_bytes() != 0 {
         // The check before the command has counted only the compressed size of the strings.
         growth::make_room(cx, &key, expansion::of_value(&args[3]))?;
     }
+
     let clocks = cx.session.link().and_then(|link| link.clocks);
     let offset_ms = clocks.map_or(0, |clocks| clocks.offset_ms(cx.now_ms));
     let (value, attributes) = decode(cx, &args[3], offset_ms)?;
+
+    // `make_room` may have released the locks, so the key is looked up again.
     let found = find_replaced(cx, &key, options)?;
     let expires_at_ms = if options.absolute {
         ttl_ms.saturating_add_signed(offset_ms)
     } else {
         cx.now_ms.saturating_add(ttl_ms)
     };
+
     if ttl_ms > 0 && expires_at_ms <= cx.data.now_ms() {
         cx.delete_key(&key);
     } else {
@@ -188,6 +195,7 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         } else {
             attributes.for_expiration(expires_at_ms)
         };
+
         let metadata = Metadata {
             expires_at_ms,
             raw: false,
@@ -198,10 +206,12 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         db.put(&key, found, NewValue::Decoded(value), metadata, now_ms)
             .map_err(|_| Error::OutOfMemory)?;
         db.set_access_stats(&key, options.idle_seconds, options.freq, now_ms);
+
         cx.data.notify(EventClass::Generic, "restore", key.bytes);
         cx.data.dirty += 1;
         cx.hub.process.import_monitor.note_restore();
     }
+
     cx.reply.ok();
     Ok(())
 }

@@ -316,7 +316,10 @@ fn set_expiry(
     let expires_at_ms = unit
         .timestamp_ms(value, cx.now_ms)
         .ok_or_else(|| Error::invalid_expire_time(command))?;
+
     let key = cx.data.key(&args[1]);
+    // A time in the past is a deletion, which must stop a fill of the key. The key is usually
+    // missing during a fill, so this precedes the return for a missing key.
     if expires_at_ms <= cx.data.now_ms() as i64 {
         cx.record_deletion(&key);
     }
@@ -324,6 +327,7 @@ fn set_expiry(
         cx.reply.integer(0);
         return Ok(());
     };
+
     let now_ms = cx.data.now_ms();
     let db = cx.data.db(&key);
     let requested_ms = rule_effects::requested_expires_at_ms(db, found);
@@ -337,6 +341,7 @@ fn set_expiry(
         cx.reply.integer(0);
         return Ok(());
     }
+
     let event = if expires_at_ms <= now_ms as i64 {
         db.remove(key.hashed, found);
         "del"
@@ -345,6 +350,7 @@ fn set_expiry(
             .map_err(|_| Error::OutOfMemory)?;
         "expire"
     };
+
     cx.data.notify(EventClass::Generic, event, key.bytes);
     cx.data.dirty += 1;
     cx.reply.integer(1);

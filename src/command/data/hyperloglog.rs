@@ -204,6 +204,7 @@ fn count_one(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> Result<u64, Error>
     if let Some(count) = hll::cached_count(&string_bytes(db, Some(found))) {
         return Ok(count);
     }
+
     let count = hll::count(&string_bytes(db, Some(found))).map_err(corrupted)?;
     let (at, bytes) = hll::encode_cached_count(count);
     if db.expansion_bytes(found).is_some() {
@@ -220,6 +221,7 @@ fn count_one(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> Result<u64, Error>
         });
         edited.map_err(|_| Error::OutOfMemory)?;
     }
+
     cx.data.dirty += 1;
     Ok(count)
 }
@@ -236,6 +238,7 @@ fn pfmerge(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         hll::merge(&mut registers, &string_bytes(cx.data.db(&key), Some(found)))
             .map_err(corrupted)?;
     }
+
     let sparse_max = cx.thresholds().hll_sparse_max_bytes;
     let key = cx.data.key(&args[1]);
     let found = find_string(cx, &key)?;
@@ -243,6 +246,7 @@ fn pfmerge(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if dense {
         hll::to_dense(&mut bytes).map_err(corrupted)?;
     }
+
     for (index, value) in registers
         .iter()
         .enumerate()
@@ -251,6 +255,7 @@ fn pfmerge(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         hll::raise(&mut bytes, index, *value, sparse_max).map_err(corrupted)?;
     }
     hll::invalidate(&mut bytes);
+
     put(cx, &key, found, &bytes)?;
     cx.data.dirty += 1;
     cx.data.notify(EventClass::String, "pfadd", key.bytes);
@@ -263,6 +268,7 @@ fn pfdebug(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let found =
         find_string(cx, &key)?.ok_or(Error::Fixed("ERR The specified key does not exist"))?;
     let present = encoding(cx, &key, found)?;
+
     let is = |name: &[u8]| args[1].eq_ignore_ascii_case(name);
     if is(b"encoding") {
         cx.reply.simple(present.name());
@@ -282,6 +288,7 @@ fn pfdebug(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             put(cx, &key, Some(found), &bytes)?;
             cx.data.dirty += 1;
         }
+
         if is(b"todense") {
             cx.reply.integer(i64::from(converted));
         } else {

@@ -238,12 +238,14 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
         cx.record_deletion(&from);
         return Err(Error::NoSuchKey);
     }
+
     if from.bytes == to.bytes {
         return Ok(replace);
     }
     if cx.data.find_and_use(&to).is_some() && !replace {
         return Ok(false);
     }
+
     // The lookup of `to` may have removed an expired entry, which invalidates earlier results for
     // `from`.
     let Some(found) = cx.data.find_for_update(&from) else {
@@ -252,6 +254,7 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
     let db = cx.session.db;
     check_move(cx, &from, found, db, to.bytes)?;
     let room = cx.data.db(&to).room().map_err(|_| Error::OutOfMemory)?;
+
     cx.record_deletion(&from);
     let detached = cx
         .data
@@ -263,6 +266,7 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
         .db(&to)
         .attach(&to, target, detached, cx.now_ms)
         .map_err(|_| Error::OutOfMemory)?;
+
     cx.data
         .notify(EventClass::Generic, "rename_from", from.bytes);
     cx.data.notify(EventClass::Generic, "rename_to", to.bytes);
@@ -312,6 +316,7 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             _ => return Err(Error::Syntax),
         }
     }
+
     if to_other_in_cluster {
         return Err(if cx.is_cluster_client() {
             Error::Fixed("ERR Copying to another database is not allowed in cluster mode")
@@ -319,11 +324,15 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             Error::KeyToOtherNode
         });
     }
+
     let from = cx.data.key(&args[1]);
     let to = cx.data.key(&args[2]);
     if from_db == to_db && from.bytes == to.bytes {
         return Err(Error::SameObject);
     }
+
+    // Eviction releases the locks and may remove either key, so it precedes the lookups on which
+    // the copy relies.
     let source_bytes = cx
         .data
         .find(&from)
@@ -331,23 +340,25 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if source_bytes > growth::room_bytes(cx) {
         growth::evict_for(cx, &to, source_bytes)?;
     }
+
     if cx.data.get(&from).is_none() {
         cx.reply.integer(0);
         return Ok(());
     }
+
     let now_ms = cx.data.now_ms();
     let target = cx.data.db_by_number(&to, to_db).find(&to, now_ms);
     if target.is_some() && !replace {
         cx.reply.integer(0);
         return Ok(());
     }
+
     // The lookup of `to` may have removed an expired entry, which invalidates earlier results for
     // `from`.
-    //
-    // A large value is copied under the lock of its shard, so that the copy is consistent.
     let Some(found) = cx.data.find_for_update(&from) else {
         return Err(Error::NoSuchKey);
     };
+
     let replaced_bytes = target.map_or(0, |target| {
         cx.data.db_by_number(&to, to_db).entry_bytes(target)
     });
@@ -356,6 +367,8 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let copy_bytes = source.entry_bytes(found) + source.expansion_bytes(found).unwrap_or(0);
     let added_bytes = copy_bytes.saturating_sub(replaced_bytes);
     growth::check(cx, to_db, to.bytes, added_bytes)?;
+
+    // A large value is copied under the lock of its shard, so that the copy is consistent.
     let Some(detached) = cx.data.db(&from).copy_out(found) else {
         cx.reply.integer(0);
         return Ok(());
@@ -363,6 +376,7 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let db = cx.data.db_by_number(&to, to_db);
     db.attach(&to, target, detached, cx.now_ms)
         .map_err(|_| Error::OutOfMemory)?;
+
     cx.data
         .notify_in(to_db, EventClass::Generic, "copy_to", to.bytes);
     rule_effects::note_target_db(cx, to_db);
@@ -375,6 +389,7 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.is_cluster_client() {
         return Err(Error::Fixed("ERR MOVE is not allowed in cluster mode"));
     }
+
     let to_db = existing_database(
         cx.worker.config(),
         cx.session,
@@ -387,9 +402,11 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         // The gateway runs any other MOVE itself.
         return Err(Error::KeyToOtherNode);
     }
+
     let key = cx.data.key(&args[1]);
     let found = cx.data.find_for_update(&key);
     cx.record_deletion(&key);
+
     let now_ms = cx.data.now_ms();
     let exists_there = cx
         .data
@@ -400,6 +417,7 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.integer(0);
         return Ok(());
     };
+
     check_move(cx, &key, found, to_db, key.bytes)?;
     let room = cx
         .data
@@ -413,6 +431,7 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let db = cx.data.db_by_number(&key, to_db);
     db.attach(&key, None, detached, cx.now_ms)
         .map_err(|_| Error::OutOfMemory)?;
+
     cx.data.notify(EventClass::Generic, "move_from", key.bytes);
     cx.data
         .notify_in(to_db, EventClass::Generic, "move_to", key.bytes);

@@ -219,6 +219,7 @@ fn walk(
     let has_time_slice = options.has_filter() && !cx.data.keeps_locks;
     let end_ns = has_time_slice.then(|| cx.worker.clock.mono_ns() + YIELD_AFTER_NS);
     let mut visited = 0;
+
     let number = cx.session.db;
     let now_ms = cx.now_ms;
     let shard_map = cx.data.shard_map();
@@ -226,12 +227,14 @@ fn walk(
     let shards = shard_map.database_shards().len();
     let slots = (shards * shard_map.slots_per_shard()) as u32;
     let end = owned_end.unwrap_or(slots);
+
     // The first slot of each shard that was not visited. Neighbouring slots lie in different
     // shards.
     let mut ahead = [END; SHARDS_MAX];
     for slot in (next.slot..slots).take(shards) {
         ahead[slot as usize % shards] = slot;
     }
+
     while next.slot < end
         && found.ends.len() < options.count
         && (visited < options.count
@@ -253,6 +256,7 @@ fn walk(
                 found.push(key);
             }
         };
+
         let (step, seen, is_hiding) = cx.data.with_shard(first_shard + shard, |locked| {
             let Some(db) = locked.existing_db_mut(number) else {
                 return (None, 0, false);
@@ -273,6 +277,7 @@ fn walk(
             // The slot has just changed its owner.
             return Err(Error::SlotNotServed);
         }
+
         visited += seen;
         ahead[shard] = step.map_or(END, |step| (step.slot.index() * shards + shard) as u32);
         next = KeyspaceCursor {
@@ -280,6 +285,7 @@ fn walk(
             position: step.map_or_else(ScanPosition::default, |step| step.position),
         };
     }
+
     Ok(KeyspaceCursor {
         slot: if next.slot < slots { next.slot } else { END },
         ..next
@@ -308,6 +314,7 @@ impl<'a> KeyOptions<'a> {
             pattern: None,
             type_filter: TypeFilter::Any,
         };
+
         let mut words = Options::new(words);
         while let Some(name) = words.next_name() {
             match name.as_bytes() {
@@ -347,6 +354,7 @@ fn scan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let view = router.view();
     let is_from_gateway = cx.session.link().is_some() && args.get(2) == Some(OWNED);
     let options = KeyOptions::parse(args.from_index(if is_from_gateway { 3 } else { 2 }))?;
+
     let database_slot = cx.data.shard_map().database_slot();
     let own_epoch = cx.hub.process.started_at.as_millis() / EPOCH_STEP_MS;
     let epoch = |slot| {
@@ -361,12 +369,14 @@ fn scan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if owned_end == Some(from.slot) {
         return Err(Error::SlotNotServed);
     }
+
     let mut found = KeyList::for_reply(cx.reply);
     let next = walk(cx, from, owned_end, &options, &mut found)?;
     // Slots that left during the call may have been emptied before the call visited them.
     if owned_end.is_some_and(|end| owned_until(&cx.hub.cluster.router.view(), from.slot) < end) {
         return Err(Error::SlotNotServed);
     }
+
     cx.reply.array(2);
     cx.reply.bulk_display(next.encode(epoch(next.slot)));
     found.write(cx.reply);
@@ -424,6 +434,7 @@ fn randomkey(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let mut weights = Vec::new();
     cx.data
         .for_each_part(|shard, db| weights.push((shard, db.entries() as u64)));
+
     // Picks a shard in proportion to its number of keys. The following shards are tried if all its
     // keys have expired.
     let first = cx
@@ -443,6 +454,7 @@ fn randomkey(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
             )
         })
     });
+
     match key {
         Some(key) => cx.reply.bulk(&key),
         None => cx.reply.null(),

@@ -160,6 +160,7 @@ fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Resu
     if pubsub.close_if_departed(&cx.session.client) {
         return Err(DEPARTED);
     }
+
     // The other nodes must send their keyspace events before the reply says so. A transaction
     // cannot wait for that.
     if cx.session.via_gateway()
@@ -174,6 +175,7 @@ fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Resu
         cx.must_retry = true;
         return Ok(());
     }
+
     let word = match kind {
         SubscriptionKind::Channel => "subscribe",
         SubscriptionKind::Pattern => "psubscribe",
@@ -191,6 +193,7 @@ fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Resu
         }
         confirm(cx, word, Some(name), kind);
     }
+
     // The node may have departed since the first check.
     pubsub.close_if_departed(&cx.session.client);
     Ok(())
@@ -220,6 +223,7 @@ fn unsubscribe_from(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) {
         SubscriptionKind::Pattern => "punsubscribe",
         SubscriptionKind::Shard => "sunsubscribe",
     };
+
     if args.len() > 1 {
         for name in args.from_index(1).iter() {
             end_subscription(cx, kind, name);
@@ -233,6 +237,7 @@ fn unsubscribe_from(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) {
         }
         return;
     }
+
     let mut ended = false;
     for name in cx.session.subscriptions.take(kind) {
         cx.session

@@ -20,6 +20,7 @@ pub(crate) fn parse_shebang(body: &[u8]) -> Result<(ScriptFlags, usize), Error> 
     let Some(end) = memchr::memchr(b'\n', body) else {
         return Err(Error::Fixed("ERR Invalid script shebang"));
     };
+
     let mut flags = ScriptFlags::default();
     let text = |word: &[u8]| String::from_utf8_lossy(word).into_owned();
     let mut words = body[..end]
@@ -32,6 +33,7 @@ pub(crate) fn parse_shebang(body: &[u8]) -> Result<(ScriptFlags, usize), Error> 
             text(engine)
         )));
     }
+
     for word in words {
         let Some(names) = word.strip_prefix(b"flags=") else {
             return Err(Error::err(format_args!(
@@ -52,6 +54,7 @@ pub(crate) fn parse_shebang(body: &[u8]) -> Result<(ScriptFlags, usize), Error> 
             flags.add(ScriptFlags::from_name(flag).ok_or_else(unknown)?);
         }
     }
+
     Ok((flags, end))
 }
 

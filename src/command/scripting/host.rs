@@ -164,26 +164,31 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
             self.refuse(Some(command), &error);
             return Ok(());
         }
+
         let writes = command.spec.has(WRITE) || command.spec.has(MAY_REPLICATE);
         let changes_all = self.cx.worker.is_cluster_member
             && route::changes_all_slots(command, self.cx.session.db);
+
         self.script_run.before_command(self.cx);
         let mut outcome = self.lock_command_shards(command, args);
         if changes_all && let Ok(None) = outcome {
             outcome = self.check_slots_stable();
         }
-        // Only with all locks held: a script that fails to get them has changed nothing and can
-        // restart.
+
+        // A script that has written cannot restart, and one that fails to get its locks may have
+        // to. So the write is marked only once all locks are held.
         if writes && let Ok(None) = outcome {
             outcome = self.script_run.mark_write().map(|()| None);
             self.has_written |= command.spec.has(WRITE);
         }
+
         if let Ok(None) = outcome {
             // The command writes to `cx.reply`, which must be the script's buffer while it runs.
             self.swap_replies();
             run::run_queued(self.cx, command, args);
             self.swap_replies();
         }
+
         self.script_run.after_command(self.cx);
         if let Some(error) = outcome? {
             self.refuse(Some(command), &error);
@@ -208,6 +213,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         {
             return Err(Error::NotFromScript);
         }
+
         let context = DenialContext {
             name: "lua",
             command: self.cx.command,
@@ -231,6 +237,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
                 error.to_string().trim_start_matches("NOPERM ")
             ))
         })?;
+
         if (spec.has(WRITE) || spec.has(MAY_REPLICATE)) && self.permissions.read_only {
             return Err(READ_ONLY);
         }
@@ -254,8 +261,9 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
                 )?;
             }
         }
-        // Scripts that begin with a deletion, or that have `allow-oom`, would otherwise fill the
-        // memory without end.
+
+        // The check for DENYOOM below lets scripts pass that begin with a deletion, or that have
+        // `allow-oom`. Without this one, they could fill the memory without end.
         let is_first_write = spec.has(WRITE) && !self.has_written;
         if is_first_write
             && self.permissions.out_of_memory
@@ -263,6 +271,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         {
             return Err(Error::OutOfMemory);
         }
+
         // A script that has begun to write runs to its end, unless its own writes are too large
         // (`data::growth`).
         if spec.has(DENYOOM) && !self.permissions.allow_oom && !self.has_written {
@@ -284,11 +293,13 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
                 )?;
             }
         }
+
         let uses_data = spec.has(READONLY) || spec.has(WRITE) || spec.has_keys();
         if !self.cx.worker.is_cluster_member || !uses_data {
             return Ok(());
         }
         self.cx.worker.touched_data = true;
+
         let is_spread = self.cx.session.db == 0;
         let serves_gateway = self.cx.session.serves_gateway();
         // The client takes the gateway for one server, and would not notice that most keys were
@@ -296,6 +307,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         if serves_gateway && spec.covers_database() && (is_spread || !spec.whole_database) {
             return Err(route::needs_one_node(command, "script"));
         }
+
         if !spec.has_keys() {
             return Ok(());
         }

@@ -130,10 +130,12 @@ impl<'a> ScriptRun<'a> {
         } else {
             None
         };
+
         // MONITOR shows the script once it has the script lock, and before the commands that it
         // runs.
         run::feed_monitors_always(cx, args);
-        // The previous command read the clock when it ended.
+
+        // The previous command read the clock when it ended, so that reading serves as the start.
         let mut script_run = Self {
             kind,
             name,
@@ -150,6 +152,7 @@ impl<'a> ScriptRun<'a> {
             is_restartable,
             script_lock,
         };
+
         // A restarted script is known to be long, and its first check may be far. SCRIPT KILL must
         // find it from the start.
         if cx.session.run_mode == RunMode::Offloaded {
@@ -175,6 +178,7 @@ impl<'a> ScriptRun<'a> {
         }
         self.checkpoints = 0;
         self.checked_ns = Some(elapsed_ns);
+
         let run = Arc::clone(self.register(cx));
         let delays_shutdown = cx.hub.shutdown_signal.requested().is_some_and(|mode| {
             let must_complete = self.has_written || self.is_in_transaction;
@@ -183,12 +187,14 @@ impl<'a> ScriptRun<'a> {
         if run.is_killed() || delays_shutdown {
             return Err(ScriptStopReason::Killed);
         }
+
         if elapsed_ns < LOCK_HOLD_MAX_NS {
             return Ok(());
         }
         if elapsed_ns >= WORKER_TIME_MAX_NS && self.may_restart() {
             return Err(restart_on_script_thread(cx));
         }
+
         self.release_locks(cx);
         if self.has_script_lock() {
             cx.hub.scripting.script_lock.mark_long();
@@ -200,6 +206,7 @@ impl<'a> ScriptRun<'a> {
         if threshold_ms != 0 && long_for_ms >= threshold_ms {
             cx.hub.scripting.running.mark_over_threshold(&run);
         }
+
         if elapsed_ns >= self.next_release_ns && long_for_ms >= cx.worker.client_hold_max_ms() {
             self.next_release_ns = elapsed_ns + RELEASE_INTERVAL_NS;
             cx.worker.release_clients();
@@ -256,6 +263,7 @@ impl<'a> ScriptRun<'a> {
         if cx.data.reserved_shards().contains(shard) {
             return Ok(());
         }
+
         let run = Arc::clone(self.register(cx));
         self.release_locks(cx);
         let keyspace = &cx.hub.keyspace;
@@ -270,6 +278,7 @@ impl<'a> ScriptRun<'a> {
                 cx.data.reserve_shards(ShardSet::of(shard));
                 return Ok(());
             }
+
             cx.data.unlock();
             // The holder of the script lock may be waiting for a shard of this script.
             if !self.has_script_lock() {

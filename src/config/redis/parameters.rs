@@ -337,6 +337,7 @@ pub fn effect(name: &str, text: &str) -> Effect {
         .to_ascii_lowercase()
         .replace("_cpulist", "-cpulist")
         .replace("aof_", "aof-");
+
     let is_harmless = |row: &Lacking| {
         row.harmless
             .iter()
@@ -356,6 +357,7 @@ pub fn effect(name: &str, text: &str) -> Effect {
             Effect::Ignored(row.why)
         };
     }
+
     if let Some(effect) = effect_of_value(&name, text) {
         return effect;
     }
@@ -384,6 +386,7 @@ fn effect_of_value(name: &str, text: &str) -> Option<Effect> {
             caveat: Some(caveat),
         })
     };
+
     match name {
         "commandlog-execution-slower-than" => same("slowlog-log-slower-than", text),
         "commandlog-slow-execution-max-len" => same("slowlog-max-len", text),

@@ -65,6 +65,7 @@ pub fn write(
         pass_on,
         is_error: false,
     };
+
     writer.run(value);
     if was_complete && writer.reply.undo_truncation(writer.start) {
         writer.replace_with_error(b"ERR the script's reply is too large for maxmemory-clients");
@@ -91,6 +92,7 @@ impl LuaReplyWriter<'_> {
             self.put(value);
             return;
         }
+
         let mut stack: Vec<TableWalk> = Vec::new();
         let mut depth: usize = 0;
         let mut next = Some(value);
@@ -106,6 +108,7 @@ impl LuaReplyWriter<'_> {
                 {
                     return self.replace_with_error(b"ERR the script's reply is too large");
                 }
+
                 if depth >= DEPTH_MAX {
                     self.error(b"ERR reached lua stack limit");
                 } else if let Some(walk) = self.put(value) {
@@ -115,6 +118,7 @@ impl LuaReplyWriter<'_> {
                 // An error inside a table does not make the whole reply an error.
                 self.is_error &= stack.is_empty() && depth == 0;
             }
+
             let Some(walk) = stack.last_mut() else { return };
             match walk.next() {
                 Some(value) => next = Some(value),
@@ -169,6 +173,7 @@ impl LuaReplyWriter<'_> {
             self.error(&line);
             return None;
         }
+
         if let Some(line) = text(field("ok")) {
             put_line(self.reply, b'+', &line);
             return None;
@@ -177,12 +182,14 @@ impl LuaReplyWriter<'_> {
             self.reply.double(value);
             return None;
         }
+
         if let Value::Table(map) = field("map") {
             return self.row(&map, true);
         }
         if let Value::Table(set) = field("set") {
             return self.row(&set, false);
         }
+
         if let Some(digits) = text(field("big_number")) {
             if self.reply.proto() == Proto::Resp3 {
                 put_line(self.reply, b'(', &digits);
@@ -191,6 +198,7 @@ impl LuaReplyWriter<'_> {
             }
             return None;
         }
+
         if let Value::Table(parts) = field("verbatim_string") {
             let part = |name: &str| text(parts.raw_get::<Value>(name).unwrap_or(Value::Nil));
             if let (Some(format), Some(text)) = (part("format"), part("string")) {
@@ -198,6 +206,7 @@ impl LuaReplyWriter<'_> {
                 return None;
             }
         }
+
         Some(TableWalk {
             kind: WalkKind::Array(self.reply.deferred_array()),
             table,

@@ -19,6 +19,7 @@ pub(crate) fn format_argument(value: f64, out: &mut Vec<u8>) {
 /// Appends `value` in the format `%.<digits>g`. `digits` is limited to 1 to 17.
 pub(crate) fn format_g(value: f64, digits: usize, out: &mut Vec<u8>) {
     let digits = digits.clamp(1, DIGITS_MAX);
+
     if value.is_nan() {
         out.extend_from_slice(if value.is_sign_negative() {
             b"-nan"
@@ -31,6 +32,7 @@ pub(crate) fn format_g(value: f64, digits: usize, out: &mut Vec<u8>) {
         out.extend_from_slice(if value < 0.0 { b"-inf" } else { b"inf" });
         return;
     }
+
     // Most numbers are integers that fit, and need no rounding.
     if value == value.trunc() && value.abs() < INTEGERS_BELOW[digits.min(INTEGERS_BELOW.len() - 1)]
     {
@@ -42,6 +44,7 @@ pub(crate) fn format_g(value: f64, digits: usize, out: &mut Vec<u8>) {
         out.extend_from_slice(text.format(value as i64).as_bytes());
         return;
     }
+
     let text = format!("{value:.*e}", digits - 1);
     let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
     let exponent: i32 = exponent.parse().unwrap_or(0);
@@ -56,6 +59,7 @@ pub(crate) fn format_g(value: f64, digits: usize, out: &mut Vec<u8>) {
     } else {
         significant
     };
+
     out.extend_from_slice(sign.as_bytes());
     if exponent < -4 || exponent >= digits as i32 {
         push_scientific(significant, exponent, out);

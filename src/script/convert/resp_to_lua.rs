@@ -111,6 +111,7 @@ impl<'a> ReplyReader<'a> {
             self.at = self.bytes.len();
             return Ok(Value::Nil);
         }
+
         match kind {
             b'$' => match usize::try_from(self.number()) {
                 Ok(len) => {

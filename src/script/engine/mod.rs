@@ -169,11 +169,13 @@ impl Engine {
             "unprotected texts",
             lua.create_sequence_from(UNPROTECTED_TEXTS)?,
         )?;
+
         let bridge = Rc::new(HostBridge::new(Collector::of(&lua)));
         lua.set_app_data(Rc::clone(&bridge));
         let api = redis_api::table(&lua, &bridge, environment == LuaEnvironment::Functions)?;
         extend(&lua, &api)?;
         let error_handler = create_error_handler(&lua, &bridge)?;
+
         let libraries = vec![
             ("cjson", stdlib::cjson::open(&lua)?),
             ("cmsgpack", stdlib::cmsgpack::open(&lua)?),
@@ -181,6 +183,7 @@ impl Engine {
             ("bit", stdlib::bit::open(&lua)?),
         ];
         let cjson_settings = stdlib::cjson::default_settings(&lua);
+
         let parts = SandboxParts {
             bridge: &bridge,
             api: &api,
@@ -188,16 +191,21 @@ impl Engine {
         };
         let sandbox = sandbox::build(&lua, parts)?;
         let scripts = CodeTable::new(&lua)?;
+
+        // The limit is added to the memory of the empty interpreter. That is measured after a
+        // collection, or the garbage of the setup would raise the limit.
         lua.gc_collect()?;
         let base_bytes = lua.used_memory();
         lua.set_memory_limit(base_bytes + limit_bytes)?;
         bridge.limit_bytes.set(base_bytes + limit_bytes);
         bridge.collector.set_limit(limit_bytes);
         stdlib::limit_output(&lua, limit_bytes);
+
         let own = Rc::clone(&bridge);
         stdlib::set_interrupt_check(&lua, move |lua| own.checkpoint(lua));
         c_api::set_hook(&lua)?;
         bridge.set_long_gc_pause(&lua, true);
+
         Ok(Self {
             lua,
             bridge,
@@ -285,6 +293,7 @@ impl Engine {
                 "ERR Lua interpreter is damaged: call the function again",
             ));
         };
+
         let replaced = shown.raw_set("__index", globals);
         let none = Args::new(&[], &[]);
         let result = match replaced {
@@ -316,6 +325,7 @@ impl Engine {
         let outcome = catch_unwind(AssertUnwindSafe(|| self.call_function(host, function, run)));
         let stop = self.bridge.close();
         let stopped = stop.is_some();
+
         let mut result = match outcome {
             Ok(Ok((true, value))) if !stopped => Ok(ReturnValue {
                 value,
@@ -334,6 +344,7 @@ impl Engine {
                 )))
             }
         };
+
         if let Err(failure) = &mut result {
             // The error may have come while the limit was lifted.
             self.tainted |= self
@@ -360,6 +371,7 @@ impl Engine {
             error_handler,
             ..
         } = self;
+
         // Lua does not collect when an allocation fails, so the data and garbage of other runs must
         // take no room from this one.
         bridge.limit_bytes.set(lua.used_memory() + self.limit_bytes);
@@ -367,12 +379,14 @@ impl Engine {
         if word_bytes.max(run.keys.span_bytes() + run.argv.span_bytes()) > self.limit_bytes {
             return Err(failure::out_of_memory());
         }
+
         // That bounds the bytes of `KEYS` and `ARGV`. Without a limit mlua creates them without
         // protected calls, and cannot fail. If an error returns before the limit is set again,
         // `run` sets it.
         lua.set_memory_limit(0)?;
         let keys = keys_argv::sequence(lua, run.keys)?;
         let argv = keys_argv::sequence(lua, run.argv)?;
+
         if self.environment == LuaEnvironment::Functions {
             lua.set_memory_limit(bridge.limit_bytes.get())?;
             return bridge.with_host_lent(host, || {
@@ -432,11 +446,13 @@ impl Engine {
         if runs_scripts {
             self.bridge.collector.has_coroutines.set(false);
         }
+
         self.bridge.collector.catch_up(&self.lua);
         let used_bytes = self.lua.used_memory();
         self.bridge
             .set_long_gc_pause(&self.lua, used_bytes < self.base_bytes + SMALL_HEAP_BYTES);
         self.live_bytes = self.live_bytes.min(used_bytes);
+
         // A collection visits all live data, so it is not worth less garbage than that.
         let all_garbage_bytes = self.limit_bytes / GARBAGE_SHARE;
         let part_bytes = all_garbage_bytes / (Arc::strong_count(&self.interpreters) - 1);
@@ -444,6 +460,7 @@ impl Engine {
         if used_bytes <= max_bytes {
             return;
         }
+
         let is_released = !runs_scripts || self.set_keys_argv(Value::Nil, Value::Nil).is_ok();
         let is_collected = is_released && self.lua.gc_collect().is_ok();
         self.live_bytes = self.lua.used_memory();
@@ -531,6 +548,7 @@ fn create_error_handler(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Function, 
             },
             other => (format!("ERR {}", text_of(lua, other)?).into_bytes(), false),
         };
+
         *bridge.caught.borrow_mut() = Some(CaughtError {
             line,
             from_command,

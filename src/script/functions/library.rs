@@ -120,6 +120,7 @@ impl FunctionInterpreter {
         let compiled = self.engine.compile_named(code, SOURCE);
         let compiled =
             compiled.map_err(|error| LibraryError(format!("Error compiling function: {error}")))?;
+
         self.registry
             .loading
             .replace(Some(LoadingLibrary::default()));
@@ -127,6 +128,7 @@ impl FunctionInterpreter {
             .engine
             .run_with_globals(&self.load_globals, host, &compiled);
         let registered = self.registry.loading.take().unwrap_or_default().functions;
+
         if let Err(failure) = outcome {
             self.unregister(registered.iter().map(|function| function.number));
             let line = String::from_utf8_lossy(&failure.line);
@@ -192,6 +194,7 @@ impl RegisterCall<'_> {
         let Some(library) = loading.as_mut() else {
             return Err(self.refuse("@ can only be called on FUNCTION LOAD command"));
         };
+
         let FunctionDraft {
             name,
             description,
@@ -207,6 +210,7 @@ impl RegisterCall<'_> {
             [name, function] => self.positional_arguments(name, function)?,
             _ => return Err(self.refuse("wrong number of arguments to @")),
         };
+
         let name = header::checked_name(&name).map_err(RaisedError::err)?;
         if library.names.contains(&name.to_ascii_lowercase()) {
             return Err(RaisedError::err("Function already exists in the library"));
@@ -222,6 +226,7 @@ impl RegisterCall<'_> {
                 "Library exceeds the limit of 4 MB for names and descriptions",
             ));
         }
+
         let number = registry
             .functions
             .borrow_mut()
@@ -279,6 +284,7 @@ impl RegisterCall<'_> {
         let mut description = None;
         let mut function = None;
         let mut flags = ScriptFlags::default();
+
         for pair in arguments.pairs::<Value, Value>() {
             let (key, value) = pair?;
             let key = self.text(&key, "named argument key given to @ is not a string")?;
@@ -306,6 +312,7 @@ impl RegisterCall<'_> {
                 _ => return Err(self.refuse("unknown argument given to @")),
             }
         }
+
         let name = name.ok_or_else(|| self.refuse("@ must get a function name argument"))?;
         let function = function.ok_or_else(|| self.refuse("@ must get a callback argument"))?;
         Ok(FunctionDraft {

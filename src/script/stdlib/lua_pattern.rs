@@ -171,6 +171,7 @@ impl<'a> Matcher<'a> {
             if item >= self.pattern.len() {
                 return Ok(Some(at));
             }
+
             match (self.byte(item), self.byte(item + 1)) {
                 (b'(', b')') => return self.start_capture(at, item + 2, Capture::Position(at)),
                 (b'(', _) => return self.start_capture(at, item + 1, Capture::Open(at)),
@@ -200,6 +201,7 @@ impl<'a> Matcher<'a> {
                     let end = self.class_end(item)?;
                     self.count_steps(end - item)?;
                     let single = self.single_match(at, item, end);
+
                     match self.byte(end) {
                         b'?' => {
                             if single && let Some(found) = self.run(at + 1, end + 1)? {
@@ -391,6 +393,7 @@ impl<'a> Matcher<'a> {
         if is_negated {
             at += 1;
         }
+
         while at < end {
             let this = self.byte(at);
             if this == ESCAPE {

@@ -36,6 +36,7 @@ pub(crate) fn add(
             search(lua, bridge, args, false)
         })?,
     )?;
+
     hidden.raw_set("gsub_text", with_bridge(lua, bridge, substitute_text)?)?;
     hidden.raw_set("next_match", with_bridge(lua, bridge, next_match)?)?;
     let gsub_arguments = callback::create(lua, |lua, args: Variadic<Value>| {
@@ -153,6 +154,7 @@ fn search(
         from
     };
     let from = (from.max(1) as usize - 1).min(subject.len());
+
     let is_literal =
         matches!(args.get(3), Some(value) if !matches!(value, Value::Nil | Value::Boolean(false)));
     let position = |at: usize| Value::Number(at as f64);
@@ -164,6 +166,7 @@ fn search(
             None => Variadic::from_iter([Value::Nil]),
         });
     }
+
     let found = matching(lua, bridge, &subject, &pattern, true, |matcher| {
         let Some(found) = matcher.find(from)? else {
             return Ok(None);
@@ -173,6 +176,7 @@ fn search(
     let Some((found, captures)) = found else {
         return Ok(Variadic::from_iter([Value::Nil]));
     };
+
     let mut values = Vec::new();
     if find {
         values.extend([position(found.start + 1), position(found.end)]);
@@ -195,6 +199,7 @@ fn next_match(
     let pattern = string(lua, args, 1, "match")?.as_bytes();
     let from = integer(lua, args, 2, "match", None)? as usize;
     let anchors = args.get(3) == Some(&Value::Boolean(true));
+
     let found = matching(lua, bridge, &subject, &pattern, anchors, |matcher| {
         Ok(matcher
             .find(from)?
@@ -203,6 +208,7 @@ fn next_match(
     let Some((found, captures)) = found else {
         return Ok(Variadic::new());
     };
+
     let bounds = [found.start, found.end].map(|at| Ok(Value::Number(at as f64)));
     bounds
         .into_iter()
@@ -264,6 +270,7 @@ fn substitute_text(
     }
     let text = string(lua, args, 2, "gsub")?.as_bytes();
     let subject = subject.as_bytes();
+
     let mut result = Substitution {
         subject: &subject,
         bytes: Vec::new(),
@@ -296,6 +303,7 @@ fn substitute_text(
             Ok(())
         },
     )?;
+
     result.bytes.extend_from_slice(&subject[copied..]);
     // An unchanged subject needs no room.
     if replaced > 0 && result.is_too_long() {
@@ -332,6 +340,7 @@ impl Substitution<'_> {
                 self.bytes.push(byte);
                 continue;
             }
+
             // C reads the terminating NUL if nothing follows.
             match bytes.next().copied().unwrap_or(0) {
                 b'0' => self

@@ -300,6 +300,7 @@ fn match_length(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn populate(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     check_allowed(cx)?;
+
     let count = parse_i64(&args[2])
         .filter(|&count| count >= 0)
         .ok_or(Error::MustBePositive)?;
@@ -313,6 +314,7 @@ fn populate(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if args.len() > 5 {
         return Err(Error::Syntax);
     }
+
     let prefix = args.get(3).unwrap_or(b"key");
     let now_ms = cx.now_ms;
     let number = cx.data.db;
@@ -322,6 +324,7 @@ fn populate(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         if let Some(size) = size {
             value.resize(size as usize, 0);
         }
+
         let key = cx.data.key(&name);
         let stored = cx.data.with_shard(key.shard, |shard| {
             let db = shard.db(number);
@@ -344,6 +347,7 @@ fn populate(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         cx.data.dirty += 1;
     }
+
     cx.reply.ok();
     Ok(())
 }
@@ -431,6 +435,7 @@ fn protocol(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             reply.integer(n);
         }
     };
+
     let reply = &mut *cx.reply;
     match args[2].to_ascii_lowercase().as_slice() {
         b"string" => reply.bulk_str("Hello World"),

@@ -14,12 +14,14 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("health_reason", health.reason);
     text.field("health_next_step", health.next_step);
     text.field("health_survivable_failures", health.survivable_failures);
+
     if !cx.hub.cluster.is_enabled() {
         return;
     }
     if let Some(loss) = losses::describe_recent(&cx.hub.events.recent(), cx.unix_time()) {
         text.field("health_loss", loss);
     }
+
     let view = cx.hub.cluster.router.view();
     let address = |member: &Member| {
         let (host, port) = member.client_address.endpoint_for(cx.session.network);
@@ -35,6 +37,7 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
                 .unwrap_or_default(),
         );
     }
+
     let status = cx.hub.cluster.status();
     let situation = status.situation(&view.table);
     for member in &view.table.members {
@@ -44,6 +47,7 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
                 format_args!("keys={keys},bytes={bytes}"),
             );
         }
+
         let state = match member.absence {
             _ if member.is_restarting() => "restarting",
             Some(_) => "down",

@@ -25,12 +25,14 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         );
     }
     text.field("connections_moved", context.totals.connections_moved_out);
+
     let shown = shown_bytes(context.cx.hub, context.cx.session);
     context.cx.data.for_each_shard(|number, shard| {
         // The shard of an unused database has nothing to show.
         if shard.dbs().next().is_none() {
             return;
         }
+
         let mut keys = 0;
         let mut bytes = 0;
         let mut free = 0;
@@ -41,16 +43,19 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             free += shown(db.reusable_bytes() as u64);
             ghost += db.ghost_bytes();
         }
+
         text.field(
             &format!("shard{number}"),
             format_args!("keys={keys},bytes={bytes},free_bytes={free},ghost_bytes={ghost}"),
         );
     });
+
     text.field("drops_pending", hub.keyspace.dropper.pending());
     text.field(
         "overview_reports",
         hub.overviews.reports_made.load(Ordering::Relaxed),
     );
+
     for (entry, row) in registry::table().all().iter().zip(&context.totals.commands) {
         if row.calls > 0 {
             let longest_us = row.longest_ns.div_ceil(1000);

@@ -207,12 +207,14 @@ fn info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     } else {
         (requested.is_empty() || is("default")).then_some(SectionVisibility::Always)
     };
+
     let is_sentinel = cx.session.client.has(flag::SENTINEL_PORT);
     let sections = if is_sentinel {
         sentinel::SECTIONS
     } else {
         SECTIONS
     };
+
     let mut context = InfoContext {
         cx,
         totals: Totals::default(),
@@ -229,6 +231,7 @@ fn info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             .baseline
             .since(&context.totals, context.cx.data.removal_stats());
     }
+
     let mut text = InfoText::default();
     for section in sections {
         if !(most.is_some_and(|most| section.visibility <= most) || is(section.name)) {
@@ -242,6 +245,7 @@ fn info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         text.text.push_str("\r\n");
         (section.write)(&mut text, &mut context);
     }
+
     context.cx.reply.verbatim("txt", text.text.as_bytes());
     Ok(())
 }

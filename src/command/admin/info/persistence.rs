@@ -19,6 +19,7 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
     };
     let is_loading = hub.persistence.has(Restriction::Loading);
     let seconds = |(from, to): (UnixTime, UnixTime)| to.since(from).as_secs() as i64;
+
     text.field("loading", u8::from(is_loading));
     text.field("async_loading", 0);
     zeros(
@@ -30,6 +31,7 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
             "current_fork_perc",
         ],
     );
+
     text.field(
         "current_save_keys_processed",
         save.running.map_or(0, |_| save.saved_keys),
@@ -45,6 +47,7 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
             .keys_changed
             .saturating_sub(save.saved_changes),
     );
+
     text.field("rdb_bgsave_in_progress", u8::from(save.running.is_some()));
     text.field("rdb_last_save_time", last_save_seconds(hub));
     text.field(
@@ -63,6 +66,7 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
     text.field("rdb_last_cow_size", 0);
     text.field("rdb_last_load_keys_expired", load.expired_keys);
     text.field("rdb_last_load_keys_loaded", load.keys);
+
     zeros(
         text,
         &[
@@ -87,6 +91,7 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
         text,
         &["module_fork_in_progress", "module_fork_last_cow_size"],
     );
+
     if is_loading {
         text.field("loading_start_time", load.started_at.as_millis() / 1000);
         text.field("loading_total_bytes", load.total_bytes);
@@ -94,6 +99,7 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
         text.field("loading_loaded_perc", format_args!("{:.2}", load.percent()));
         text.field("loading_eta_seconds", load.eta_seconds(now));
     }
+
     text.field(
         "rdb_last_bgsave_longest_step_us",
         save.longest_step.as_micros() as u64,
@@ -112,10 +118,12 @@ fn one_line(text: &str) -> String {
 pub(super) fn replication(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let (replicas, offset) = replicas(context.cx);
     let primary = context.cx.hub.persistence.status().primary.clone();
+
     text.field("role", if primary.is_some() { "slave" } else { "master" });
     if let Some(link) = &primary {
         primary_link(text, link);
     }
+
     text.field("connected_slaves", replicas.len());
     for (number, replica) in replicas.iter().enumerate() {
         let host = &replica.host;
@@ -131,6 +139,7 @@ pub(super) fn replication(text: &mut InfoText, context: &mut InfoContext<'_, '_>
         );
         text.field(&format!("slave{number}"), line);
     }
+
     text.field("master_failover_state", "no-failover");
     text.field("master_replid", &context.cx.hub.process.run_id);
     text.field("master_replid2", "0".repeat(40));
@@ -170,6 +179,7 @@ fn primary_link(text: &mut InfoText, link: &PrimaryLink) {
         "slave_repl_offset",
         link.progress.offset.load(Ordering::Relaxed),
     );
+
     // Sentinel must not promote this server.
     text.field("slave_priority", 0);
     text.field("slave_read_only", 1);

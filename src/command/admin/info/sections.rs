@@ -29,6 +29,7 @@ pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let clustered = context.cx.shows_cluster();
     let by_gateway = context.cx.session.serves_gateway();
     let config = context.cx.worker.config();
+
     text.field("redis_version", config.redis_version);
     text.field("larder_version", LARDER_VERSION);
     text.field("larder_commit", version::commit());
@@ -39,6 +40,7 @@ pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         "redis_mode",
         if clustered { "cluster" } else { "standalone" },
     );
+
     text.field(
         "os",
         format_args!("{} {}", std::env::consts::OS, std::env::consts::ARCH),
@@ -55,6 +57,7 @@ pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             config.port
         },
     );
+
     text.field("server_time_usec", context.cx.worker.clock.wall_us());
     text.field("uptime_in_seconds", uptime_seconds);
     text.field("uptime_in_days", uptime_seconds / 86_400);
@@ -65,6 +68,7 @@ pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         "availability_zone",
         &context.cx.worker.config().cluster_zone,
     );
+
     text.field("worker_threads", hub.stats.workers.len());
     text.field("shards", hub.keyspace.shard_map().hash_shards());
     text.field(
@@ -85,6 +89,7 @@ pub(super) fn clients(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let list = hub.clients.list();
     let largest =
         |bytes: fn(&Client) -> usize| list.iter().map(|client| bytes(client)).max().unwrap_or(0);
+
     text.field("connected_clients", hub.clients.connected());
     text.field("cluster_connections", 0);
     text.field("maxclients", context.cx.worker.config().maxclients);
@@ -96,6 +101,7 @@ pub(super) fn clients(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         "client_recent_max_output_buffer",
         largest(|client| client.unsent_bytes() as usize),
     );
+
     text.field("blocked_clients", hub.clients.blocked_count());
     text.field("tracking_clients", hub.tracking.totals().clients);
     text.field(
@@ -104,6 +110,7 @@ pub(super) fn clients(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             .filter(|client| client.has(flag::PUBSUB))
             .count(),
     );
+
     let watching = |client: &Client| client.watched_keys.load(Ordering::Relaxed) > 0;
     text.field(
         "watching_clients",
@@ -115,6 +122,7 @@ pub(super) fn clients(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         "total_watched_keys",
         list.iter().map(|client| watched(client)).sum::<u64>(),
     );
+
     let (blocking_keys, blocking_on_missing) = hub.clients.blocked.key_counts();
     text.field("total_blocking_keys", blocking_keys);
     text.field("total_blocking_keys_on_nokey", blocking_on_missing);
@@ -205,6 +213,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let shown = shown_bytes(hub, context.cx.session);
     let used = shown(keyspace.counted_bytes());
     let resident = OS.resident_bytes();
+
     let mut overhead = 0u64;
     let mut entries = 0u64;
     let mut log = 0u64;
@@ -215,6 +224,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             entries += db.entries() as u64;
         }
     });
+
     let own_buffers: u64 = hub
         .clients
         .list()
@@ -222,6 +232,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         .map(|client| client.memory_bytes() as u64)
         .sum();
     let buffers = own_buffers + hub.clients.memory.message_bytes() as u64;
+
     text.field("used_memory", used);
     text.field("used_memory_human", human(used));
     text.field("used_memory_rss", resident);
@@ -235,6 +246,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         "used_memory_peak_perc",
         percent(used, shown(keyspace.peak_bytes())),
     );
+
     text.field("used_memory_overhead", overhead);
     text.field("used_memory_startup", 0);
     text.field("used_memory_dataset", used.saturating_sub(overhead));
@@ -242,6 +254,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         "used_memory_dataset_perc",
         percent(used.saturating_sub(overhead), used),
     );
+
     let system = container::memory_bytes().unwrap_or(0);
     text.field("total_system_memory", system);
     text.field("total_system_memory_human", human(system));
@@ -252,6 +265,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         "maxmemory_policy",
         rule_effects::shown_policy(hub, context.cx.session).name(),
     );
+
     text.field(
         "mem_fragmentation_ratio",
         ratio(resident, hub.process.resident.accounted_bytes(used)),
@@ -260,6 +274,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         "mem_fragmentation_bytes",
         resident as i64 - hub.process.resident.accounted_bytes(used) as i64,
     );
+
     text.field("mem_reusable_bytes", shown(keyspace.reusable_bytes()));
     text.field("mem_ledger_clients", hub.clients_bytes());
     text.field("mem_pinned_bytes", shown(keyspace.pinned_bytes()));
@@ -274,6 +289,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         "mem_bytes_per_entry",
         used.checked_div(entries).unwrap_or(0),
     );
+
     text.field("active_defrag_running", 0);
     text.field("lazyfree_pending_objects", keyspace.dropper.pending());
     text.field("lazyfreed_objects", 0);
@@ -285,6 +301,7 @@ pub(super) fn compression(text: &mut InfoText, context: &mut InfoContext<'_, '_>
     let shown = shown_bytes(context.cx.hub, context.cx.session);
     let mut stats = keyspace.compression_stats();
     stats.stored_bytes = shown(stats.stored_bytes);
+
     text.field("compression_state", stats.state.name());
     text.field("compressed_values", stats.values);
     text.field("compressed_plain_bytes", stats.plain_bytes);
@@ -298,6 +315,7 @@ pub(super) fn compression(text: &mut InfoText, context: &mut InfoContext<'_, '_>
         "used_memory_plain",
         shown(keyspace.counted_bytes()) + stats.saved_bytes(),
     );
+
     let name = keyspace.dictionary_name().map(|name| name.to_string());
     text.field("compression_dictionary", name.unwrap_or_default());
     text.field("compression_dictionaries", stats.dictionaries);
@@ -316,6 +334,7 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
     let recent = &context.since_reset;
     let rates = hub.stats.rates.per_second();
+
     text.field("total_connections_received", hub.clients.accepted());
     text.field("total_commands_processed", recent.commands_processed);
     text.field("instantaneous_ops_per_sec", rates.commands as u64);
@@ -334,9 +353,11 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("instantaneous_input_repl_kbps", "0.00");
     text.field("instantaneous_output_repl_kbps", "0.00");
     text.field("rejected_connections", recent.connections_rejected);
+
     text.field("sync_full", 0);
     text.field("sync_partial_ok", 0);
     text.field("sync_partial_err", 0);
+
     text.field("expired_subkeys", context.removals.expired_fields);
     text.field("expired_keys", context.removals.expired);
     text.field("expired_stale_perc", "0.00");
@@ -344,10 +365,12 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("evicted_keys", context.removals.evicted);
     text.field("evicted_scripts", context.cx.hub.scripting.cache.evicted());
     text.field("evicted_clients", hub.clients.memory.evicted());
+
     let denials = hub.security.denials.lock().totals;
     for (name, count) in ["auth", "cmd", "key", "channel"].into_iter().zip(denials) {
         text.field(&format!("acl_access_denied_{name}"), count);
     }
+
     text.field("keyspace_hits", recent.keyspace_hits);
     text.field("keyspace_misses", recent.keyspace_misses);
     text.field("fill_waits", recent.fill_waits);
@@ -358,6 +381,7 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         "pubsubshard_channels",
         hub.pubsub.len(SubscriptionKind::Shard),
     );
+
     text.field("latest_fork_usec", 0);
     text.field("total_forks", 0);
     text.field("migrate_cached_sockets", 0);
@@ -371,10 +395,12 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         text,
         &["total_active_defrag_time", "current_active_defrag_time"],
     );
+
     let tracked = hub.tracking.totals();
     text.field("tracking_total_keys", tracked.keys);
     text.field("tracking_total_items", tracked.items);
     text.field("tracking_total_prefixes", tracked.prefixes);
+
     text.field("unexpected_error_replies", 0);
     text.field("total_error_replies", recent.error_replies);
     text.field("total_reads_processed", recent.reads_processed);
@@ -439,6 +465,7 @@ pub(super) fn latencystats(text: &mut InfoText, context: &mut InfoContext<'_, '_
         .config()
         .latency_tracking_info_percentiles
         .clone();
+
     for (entry, row) in registry::table()
         .all()
         .iter()
@@ -447,6 +474,7 @@ pub(super) fn latencystats(text: &mut InfoText, context: &mut InfoContext<'_, '_
         if row.latency.is_empty() {
             continue;
         }
+
         let shown: Vec<String> = percentiles
             .0
             .iter()
@@ -473,6 +501,7 @@ pub(super) fn cluster(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     if !context.cx.shows_cluster() {
         return;
     }
+
     let view = cluster.router.view();
     let vitals = cluster.status();
     let left = cluster
@@ -481,6 +510,7 @@ pub(super) fn cluster(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         .since(context.cx.worker.clock.boot_time());
     let (state, reason) = vitals.state(!left.is_zero());
     text.field("cluster_node_state", state.name());
+
     // The complete text, whereas CLUSTER INFO must omit the colons.
     let loading = context
         .cx
@@ -491,6 +521,7 @@ pub(super) fn cluster(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         "cluster_node_state_reason",
         loading.as_deref().unwrap_or(reason),
     );
+
     text.field("cluster_members", view.table.members.len());
     text.field(
         "cluster_members_alive",
@@ -508,6 +539,7 @@ pub(super) fn cluster(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         u8::from(vitals.leader == Some(vitals.node_id)),
     );
     text.field("cluster_migrations_active", view.table.migrations().len());
+
     text.field("cluster_redirects", context.cx.hub.stats.redirects());
     for (name, count) in cluster.counters.by_name() {
         text.field(&format!("cluster_{name}"), count);
@@ -546,6 +578,7 @@ pub(super) fn keyspace(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             counts.keys += db.entries() as u64;
             counts.expiring += db.entries_with_ttl() as u64;
             counts.with_expiring_fields += db.hashes_with_field_ttl() as u64;
+
             let samples = if db.entries_with_ttl() > 0 {
                 TTL_SAMPLES
             } else {
@@ -559,6 +592,7 @@ pub(super) fn keyspace(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             }
         }
     });
+
     for (number, counts) in counts
         .iter()
         .enumerate()

@@ -112,6 +112,7 @@ pub(crate) fn replicas(cx: &Cx<'_>) -> (Vec<ReplicaLine>, u64) {
         // Its clients would read from the replicas, which have only some of the keys.
         return (Vec::new(), 0);
     }
+
     let node = |(host, port)| ReplicaLine {
         host,
         port,
@@ -119,6 +120,7 @@ pub(crate) fn replicas(cx: &Cx<'_>) -> (Vec<ReplicaLine>, u64) {
         offset: 0,
     };
     let mut lines: Vec<ReplicaLine> = own_replicas(cx).into_iter().map(node).collect();
+
     let status = cx.hub.persistence.status();
     let Some(redis) = status.receivers.iter().find(|receiver| receiver.is_replica) else {
         return (lines, 0);
@@ -142,6 +144,7 @@ fn role(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         sentinel::write_role(cx);
         return Ok(());
     }
+
     let primary = cx.hub.persistence.status().primary.clone();
     if let Some(primary) = primary {
         cx.reply.array(5);
@@ -157,6 +160,7 @@ fn role(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
             .integer(primary.progress.offset.load(Ordering::Relaxed) as i64);
         return Ok(());
     }
+
     let (replicas, offset) = replicas(cx);
     cx.reply.array(3);
     cx.reply.bulk_str("master");
@@ -180,6 +184,7 @@ fn replicaof(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.shows_cluster() || cx.hub.cluster.is_enabled() && !ends {
         return Err(Error::Fixed("ERR REPLICAOF not allowed in cluster mode."));
     }
+
     let address = match port_of(&args[2]) {
         _ if ends => None,
         // The host appears in INFO and in the log.
@@ -189,6 +194,7 @@ fn replicaof(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         Some(port) => Some((String::from_utf8_lossy(&args[1]).into_owned(), port)),
         None => return Err(Error::err("Invalid master port")),
     };
+
     let current = cx.hub.persistence.status().primary.clone();
     if current.is_none() && cx.hub.persistence.has(Restriction::Loading) {
         return Err(Error::Loading);
@@ -199,6 +205,7 @@ fn replicaof(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.simple("OK Already connected to specified master");
         return Ok(());
     }
+
     cx.hub.persistence.set_primary(address);
     // The next commands of this batch must see it, too.
     cx.worker.is_restricted = true;
@@ -210,6 +217,7 @@ fn replconf(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if args.len().is_multiple_of(2) {
         return Err(Error::Syntax);
     }
+
     for at in (1..args.len()).step_by(2) {
         let options = cx.session.snapshots.get_or_insert_default();
         let value = &args[at + 1];
@@ -276,6 +284,7 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.hub.persistence.has(Restriction::Loading) {
         return Err(Error::Loading);
     }
+
     // After this code, Redis logs the text and repeats PSYNC a second later. After ERR, it falls
     // back to SYNC, and tries again without a pause.
     let code = if args.len() > 1 {
@@ -289,6 +298,7 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             &args[0],
         )));
     }
+
     let options = cx
         .session
         .snapshots
@@ -297,9 +307,13 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = options.ok_or(Error::Fixed(
         "ERR snapshots are sent without a length: send REPLCONF CAPA EOF first",
     ))?;
+
     let client = Arc::clone(&cx.session.client);
     let is_replica = !options.is_snapshot_only;
     let field_ttl_keys = find_field_ttl_keys(&cx.hub.keyspace);
+
+    // The status stays locked from these checks until the receiver is added, so that two
+    // connections cannot both become the one replica.
     let mut status = cx.hub.persistence.status();
     if status
         .receivers
@@ -316,6 +330,7 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if status.receivers.len() >= RECEIVERS_MAX {
         return refuse("this server sends too many snapshots: try again later");
     }
+
     if !field_ttl_keys.is_empty() {
         let cure = "or remove these TTLs with HPERSIST";
         match options.rdb_version {
@@ -339,11 +354,13 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             _ => {}
         }
     }
+
     let version = options.rdb_version.unwrap_or_else(|| {
         cx.hub
             .persistence
             .lowest_version(&field_ttl_keys, cx.unix_time())
     });
+
     if is_replica {
         cx.hub.persistence.replica_feed.set_open(true);
     }
@@ -353,11 +370,14 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         port: options.port,
         is_replica,
         is_served: false.into(),
+        // Only a replica that has sent PSYNC acknowledges. After SYNC, nothing would tell that the
+        // snapshot is loaded.
         is_online: (args.len() == 1).into(),
         sent_offset: 0.into(),
         acked_offset: 0.into(),
     }));
     cx.hub.persistence.notify();
+
     if args.len() > 1 {
         cx.reply
             .simple(&format!("FULLRESYNC {} 0", cx.hub.process.run_id));

@@ -77,6 +77,7 @@ impl BitOperation {
             result.len().max(source.len())
         };
         result.resize(length, 0);
+
         let pairs = result.iter_mut().zip(source);
         match self {
             Self::And => {
@@ -111,6 +112,7 @@ fn bitop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         ));
     }
     check_repeats(args.from_index(3).iter())?;
+
     let room_bytes = growth::room_bytes(cx);
     let mut result = Vec::new();
     let mut length = 0;
@@ -122,12 +124,14 @@ fn bitop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         if length > room_bytes {
             return Err(Error::OutOfMemory);
         }
+
         if number == 0 && operation != BitOperation::Not {
             result.extend_from_slice(bytes);
         } else {
             operation.combine(&mut result, bytes);
         }
     }
+
     let key = cx.data.key(&args[2]);
     result.resize(length, 0);
     if length == 0 {
@@ -146,9 +150,11 @@ fn bitop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         let db = cx.data.db(&key);
         let stored = db.put(&key, found, NewValue::Decoded(value), metadata, now_ms);
         stored.map_err(|_| Error::OutOfMemory)?;
+
         cx.data.dirty += 1;
         cx.data.notify(EventClass::String, "set", key.bytes);
     }
+
     cx.reply.integer(length as i64);
     Ok(())
 }

@@ -284,6 +284,9 @@ impl GeoRegion {
         let (west, south, east, north) = self.bounds(center);
         let mut step = precision_for(self.max_distance(), center.latitude);
         let mut cell = cell_of(center, LATITUDE_MAX, step);
+
+        // Only the cell and its eight neighbours are searched, so they must be larger if the region
+        // reaches beyond them.
         let is_short = cell.neighbour(0, 1).area().latitude.1 < north
             || cell.neighbour(0, -1).area().latitude.0 > south
             || cell.neighbour(1, 0).area().longitude.1 < east
@@ -292,6 +295,7 @@ impl GeoRegion {
             step -= 1;
             cell = cell_of(center, LATITUDE_MAX, step);
         }
+
         let area = cell.area();
         let leaves_out = |to_east: i8, to_north: i8| {
             step >= 2
@@ -310,6 +314,7 @@ impl GeoRegion {
             (1, -1),
             (-1, -1),
         ];
+
         let mut cells = vec![cell];
         for (to_east, to_north) in around {
             let other = cell.neighbour(to_east, to_north);

@@ -364,6 +364,7 @@ impl<'a> GeoSearch<'a> {
             has_center: false,
             center_is_coordinates: false,
         };
+
         let options = match kind {
             GeoCommand::Radius { .. } => {
                 request.center = Some(parse_point(&args[2], &args[3])?);
@@ -384,6 +385,7 @@ impl<'a> GeoSearch<'a> {
                 3
             }
         };
+
         request.parse_options(args.from_index(options), kind, set)?;
         request.check(kind, name)?;
         Ok(request)
@@ -400,6 +402,7 @@ impl<'a> GeoSearch<'a> {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
             let remaining = words.len() - at - 1;
             at += 1;
+
             if is(b"withdist") {
                 self.with_distance = true;
             } else if is(b"withhash") {
@@ -495,6 +498,7 @@ impl<'a> GeoSearch<'a> {
                 "{what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             )));
         }
+
         if kind.is_search() && !self.has_center {
             return Err(Error::err(format_args!(
                 "exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}"
@@ -589,6 +593,7 @@ fn search(
                 is_exclusive: true,
             },
         };
+
         for (member, score) in set.range_of_ranks(set.ranks_by_score(&range), false) {
             let place = point_of(score);
             if let Some(distance) = area.region.distance_inside(center, place) {
@@ -642,11 +647,13 @@ fn run(cx: &mut Cx<'_>, args: Args<'_>, kind: GeoCommand) -> Result<(), Error> {
     let key = cx.data.key(source);
     let set = cx.data.get_value::<SortedSet>(&key)?;
     let request = GeoSearch::parse(args, kind, set, &args[0])?;
+
     let found = request.find(set);
     let Some(to) = request.store else {
         request.write(cx.reply, &found);
         return Ok(());
     };
+
     let unit = request.area.map_or(1.0, |area| area.unit_metres);
     let member = |one: &GeoMatch<'_>| {
         let score = if request.stores_distance {
@@ -660,7 +667,8 @@ fn run(cx: &mut Cx<'_>, args: Args<'_>, kind: GeoCommand) -> Result<(), Error> {
         )
     };
     let members: Vec<(SmallBytes, f64)> = found.iter().map(member).collect();
-    // Redis counts every member as a change.
+
+    // Redis counts every member as a change, and `store_members` counts only one.
     let further = members.len().saturating_sub(1) as u64;
     let to = cx.data.key(to);
     store_members(

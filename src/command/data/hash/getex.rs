@@ -93,6 +93,7 @@ fn parse_change_and_fields(
             invalid_count: INVALID_COUNT,
         },
     );
+
     let mut change = ExpiryChange::Keep;
     while let Some(name) = options.next_name()? {
         let unit = ExpiryUnit::of_option(name);
@@ -104,6 +105,7 @@ fn parse_change_and_fields(
                 "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified",
             ));
         }
+
         change = match unit {
             Some(unit) => ExpiryChange::ExpireAt(parse_expires_at_ms(
                 unit,
@@ -114,6 +116,7 @@ fn parse_change_and_fields(
             None => ExpiryChange::Persist,
         };
     }
+
     Ok((change, options.fields()?))
 }
 
@@ -122,6 +125,7 @@ fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let now_ms = cx.data.now_ms();
     require_hash(cx, &key)?;
     let (change, fields) = parse_change_and_fields(args.from_index(2), cx.now_ms)?;
+
     let edited = edit_replying(cx, &key, |hash, reply| {
         let mut updated = 0u64;
         let mut deleted = 0u64;
@@ -131,6 +135,7 @@ fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
                 Some(value) => write_element(reply, value),
                 None => reply.null(),
             }
+
             match (hash.as_ref().expires_at_ms(field, now_ms), change) {
                 (None, _) | (_, ExpiryChange::Keep) | (Some(None), ExpiryChange::Persist) => {}
                 (Some(_), ExpiryChange::ExpireAt(expires_at_ms)) if expires_at_ms <= now_ms => {
@@ -152,10 +157,12 @@ fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         EditOutcome::changed_if(updated + deleted > 0, (updated, deleted))
     })?;
+
     let Some(((updated, deleted), key_outcome)) = edited else {
         write_nulls(cx.reply, fields);
         return Ok(());
     };
+
     cx.data.dirty += updated + deleted;
     if updated > 0 {
         let event = if matches!(change, ExpiryChange::Persist) {
@@ -192,11 +199,13 @@ impl<'a> HsetexRequest<'a> {
                 invalid_count: INVALID_COUNT,
             },
         );
+
         let mut key_exists = None;
         let mut fields_exist = None;
         let mut expiry = None;
         // The expiration option that was given. Only the same one may follow.
         let mut previous: Option<&[u8]> = None;
+
         while let Some(word) = options.next_name()? {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
             let unit = ExpiryUnit::of_option(word);
@@ -206,6 +215,7 @@ impl<'a> HsetexRequest<'a> {
                         "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
                     return Err(Error::Fixed(text));
                 }
+
                 previous = Some(word);
                 expiry = Some(match unit {
                     Some(unit) => FieldExpiryUpdate::At(parse_expires_at_ms(
@@ -230,6 +240,7 @@ impl<'a> HsetexRequest<'a> {
                 return Err(unknown_option(word));
             }
         }
+
         Ok(Self {
             key_exists,
             fields_exist,
@@ -255,6 +266,7 @@ impl<'a> HsetexRequest<'a> {
         if !key_holds || !fields_hold {
             return EditOutcome::unchanged(false);
         }
+
         let mut words = self.pairs.iter();
         while let (Some(field), Some(value)) = (words.next(), words.next()) {
             if self.is_past(now_ms) {
@@ -282,6 +294,7 @@ fn hsetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.data.now_ms();
     let request = HsetexRequest::parse(args.from_index(2), cx.now_ms)?;
+
     let edited = edit_hash(cx, &key, CreateMissing::Yes, |hash, thresholds| {
         request.apply(hash, thresholds, now_ms)
     })?;
@@ -289,6 +302,7 @@ fn hsetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.integer(0);
         return Ok(());
     };
+
     cx.data.dirty += request.pairs.len() as u64 / 2;
     cx.data.notify(EventClass::Hash, "hset", key.bytes);
     if request.is_past(now_ms) {
@@ -302,6 +316,7 @@ fn hsetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     } else if matches!(request.expiry, Some(FieldExpiryUpdate::At(_))) {
         cx.data.notify(EventClass::Hash, "hexpire", key.bytes);
     }
+
     cx.reply.integer(1);
     Ok(())
 }

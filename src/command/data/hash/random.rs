@@ -92,6 +92,7 @@ fn random_fields(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if with_values {
         count = count.validate_for_pairs()?;
     }
+
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
     let nested = with_values && cx.reply.proto() == Proto::Resp3;
@@ -111,11 +112,13 @@ fn random_fields(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             write_element(reply, value);
         }
     };
+
     let stored = cx.data.get_hash(&key)?;
     let hash = stored
         .as_ref()
         .map(PlainHash::fields)
         .filter(|hash| !hash.is_empty(now_ms));
+
     let rng = &mut cx.worker.rng;
     match (hash, count) {
         (None, _) => cx.reply.array(0),
@@ -147,6 +150,7 @@ fn hscan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         write_scan(cx.reply, |_| (0, 0));
         return Ok(());
     };
+
     let options = ScanOptions::parse(args.from_index(3), ValueType::Hash)?;
     write_scan(cx.reply, |reply| {
         let mut written = 0;

@@ -145,6 +145,7 @@ fn hsetnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn hdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.data.now_ms();
+
     let edited = edit_hash(cx, &key, CreateMissing::No, |hash, _| {
         let mut removed_total = 0u64;
         let mut visible = 0u64;
@@ -161,6 +162,7 @@ fn hdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.integer(0);
         return Ok(());
     };
+
     if removed_total > 0 {
         cx.data.dirty += removed_total;
         notify_edit(cx, "hdel", key_outcome, &key);
@@ -174,6 +176,7 @@ fn hgetdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let now_ms = cx.data.now_ms();
     require_hash(cx, &key)?;
     let fields = parse_fields(args)?;
+
     let mark = cx.begin_removal();
     let edited = edit_replying(cx, &key, |hash, reply| {
         // Whether the values fit must be known before the first one is removed.
@@ -201,6 +204,7 @@ fn hgetdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         EditOutcome::changed_if(removed_total > 0, removed_total)
     })?;
+
     match edited {
         None => write_nulls(cx.reply, fields),
         Some((0, _)) => {}

@@ -72,6 +72,7 @@ fn spop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         None => None,
     };
+
     let key = cx.data.key(&args[1]);
     let mark = cx.reply.mark();
     let popped = pop(cx, &key, count);
@@ -85,6 +86,7 @@ fn spop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         return Ok(());
     };
+
     if popped > 0 {
         cx.data.dirty += popped as u64;
         cx.data.notify(EventClass::Set, "spop", key.bytes);
@@ -105,6 +107,7 @@ fn pop(
     let Some(found) = cx.data.find_for_update(key) else {
         return Ok(None);
     };
+
     let mark = cx.begin_removal();
     let thresholds = cx.thresholds();
     let reply = &mut *cx.reply;
@@ -118,6 +121,7 @@ fn pop(
             if count.is_some() {
                 reply.set(popped);
             }
+
             if popped == len {
                 for member in set.as_ref().iter() {
                     write_element(reply, member);
@@ -137,6 +141,7 @@ fn pop(
                     members.push(member.with_bytes(|bytes| SmallBytes::from(bytes)));
                 });
             }
+
             if !reply.enforce_limit(mark) {
                 for member in members {
                     set.add(&member, &thresholds);
@@ -155,6 +160,7 @@ fn srandmember(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         Some(text) => Some(RandomCount::parse(text)?),
         None => None,
     };
+
     let key = cx.data.key(&args[1]);
     let Some(set) = cx.data.get_value::<Set>(&key)? else {
         match count {
@@ -163,6 +169,7 @@ fn srandmember(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         return Ok(());
     };
+
     let reply = &mut *cx.reply;
     let rng = &mut cx.worker.rng;
     match count {

@@ -180,12 +180,14 @@ impl<'a> SortOptions<'a> {
             gets: SmallVec::new(),
             store: None,
         };
+
         let mut at = 0;
         while let Some(option) = words.get(at) {
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
             let value = words.get(at + 1);
             let second = words.get(at + 2);
             at += 1;
+
             match (value, second) {
                 _ if is(b"asc") => options.descending = false,
                 _ if is(b"desc") => options.descending = true,

@@ -56,6 +56,8 @@ pub(crate) fn run(
     key: &Key<'_>,
     mut options: SortOptions<'_>,
 ) -> Result<(), Error> {
+    // This lookup counts the read. The value comes from a second one that borrows `cx.data`
+    // immutably, because BY and GET read other keys while the elements are borrowed.
     cx.data.get(key);
     let thresholds = cx.thresholds();
     let mut lookups = Lookups::default();
@@ -66,6 +68,7 @@ pub(crate) fn run(
     let value = entry
         .map(|(db, found)| db.collection(found).ok_or(Error::WrongType))
         .transpose()?;
+
     let is_for_good = options.store.is_some() || cx.session.in_script;
     if options.as_stored && is_for_good && matches!(value, Some(ValueRef::Set(_))) {
         // A set has no stable order that a stored list or a script could rely on, so it is sorted
@@ -74,6 +77,7 @@ pub(crate) fn run(
         options.alpha = true;
         options.by = None;
     }
+
     let outcome = match value {
         Some(value) => sort_elements(
             &cx.data,
@@ -85,6 +89,7 @@ pub(crate) fn run(
         None => Ok(Vec::new()),
     };
     let items = outcome?;
+
     let Some(destination) = options.store else {
         write(cx.reply, &cx.data, &items, &options, &mut lookups);
         return Ok(());
@@ -121,6 +126,7 @@ fn sort_elements<'d>(
     const ELEMENT_BYTES: usize = size_of::<TextRef<'_>>() + 2 * size_of::<SortItem<'_>>();
     let elements = load(value, options, room_bytes / ELEMENT_BYTES)?;
     room_bytes -= elements.len() * ELEMENT_BYTES;
+
     let mut items = Vec::with_capacity(elements.len());
     if options.as_stored {
         items.extend(elements.into_iter().map(|element| SortItem {
@@ -129,6 +135,7 @@ fn sort_elements<'d>(
         }));
         return Ok(items);
     }
+
     let mut failure = None;
     for element in elements {
         // As in Redis, an error does not end the lookups, so that hits and misses are the same.
@@ -147,6 +154,7 @@ fn sort_elements<'d>(
     if let Some(error) = failure {
         return Err(error);
     }
+
     let requested = resolve_limit(options.limit, items.len());
     let order = |one: &SortItem<'_>, other: &SortItem<'_>| {
         if options.descending {
@@ -158,6 +166,7 @@ fn sort_elements<'d>(
     if requested.is_empty() {
         return Ok(Vec::new());
     }
+
     // Texts from BY may be equal for different elements, which then keep their order: this needs a
     // stable sort.
     let is_total = !(options.alpha && options.by.is_some());
@@ -189,6 +198,7 @@ fn load<'d>(
             Ok(range)
         }
     };
+
     let is_reverse = options.as_stored && options.descending;
     Ok(match value {
         ValueRef::List(list) => {
@@ -307,6 +317,7 @@ fn collect(
         list.push(ListEnd::Right, std::iter::once(text), thresholds);
         Ok::<_, Error>(())
     };
+
     for item in items {
         if options.gets.is_empty() {
             push(item.element.bytes())?;

@@ -108,6 +108,7 @@ fn parse_options(cx: &mut Cx<'_>, args: Args<'_>, adds: bool) -> Result<XaddOpti
     let mut keep: Option<(TrimStrategy, bool)> = None;
     let mut limit: Option<u64> = None;
     let mut at = 2;
+
     while at < args.len() {
         let word = &args[at];
         let more = args.len() - 1 - at;
@@ -138,6 +139,7 @@ fn parse_options(cx: &mut Cx<'_>, args: Args<'_>, adds: bool) -> Result<XaddOpti
         }
         at += 1;
     }
+
     let trim = trim(cx, keep, limit, adds)?;
     Ok(XaddOptions {
         id_at: at,
@@ -198,6 +200,7 @@ fn trim(
             None => Ok(None),
         };
     };
+
     let limit = match limit {
         Some(_) if !approximate => return Err(NEEDS_APPROXIMATE),
         Some(0) => None,
@@ -236,6 +239,7 @@ fn xadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             "ERR The ID specified in XADD must be greater than 0-0",
         ));
     }
+
     let key = cx.data.key(&args[1]);
     let edited = cx.edit::<BoxedStream, _>(&key, options.create, |stream, thresholds| {
         let log = stream.entries_mut();
@@ -248,6 +252,7 @@ fn xadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.null();
         return Ok(());
     };
+
     let (id, trimmed) = outcome.map_err(add_error)?;
     write_id(cx.reply, id);
     cx.data.dirty += 1;

@@ -204,6 +204,7 @@ fn claim_entry(
     if let Some(consumer) = group.consumer_mut(consumer) {
         consumer.active_ms = Some(claim.now_ms);
     }
+
     if claim.just_id {
         write_id(reply, id);
     } else {
@@ -227,6 +228,7 @@ fn edit_claims(
     if cx.data.find_for_update(&key).is_none() {
         return Err(no_key_or_group(key.bytes, group));
     }
+
     let (outcome, _) = edit(&mut cx.data, &key, |stream| {
         let edited = stream.edit_group(group, |log, group| match claim(reply, log, group) {
             Ok(outcome) => outcome.into_edited(),
@@ -234,6 +236,7 @@ fn edit_claims(
         });
         edited.unwrap_or_else(|| EditOutcome::unchanged(Err(no_key_or_group(key.bytes, group))))
     })?;
+
     let outcome = outcome?;
     if outcome.created {
         notify_consumer_created(&mut cx.data, key.bytes);
@@ -276,6 +279,7 @@ fn claim_ids(
 ) -> ClaimOutcome {
     let mut outcome = ClaimOutcome::default();
     outcome.changes += u64::from(group.raise_last_id(claim.last_id));
+
     let mark = reply.deferred_array();
     let mut written = 0;
     if let Some((consumer, created)) = consumer_or_new(group, consumer, claim.now_ms) {
@@ -287,6 +291,7 @@ fn claim_ids(
                 outcome.changes += u64::from(group.acknowledge(id));
                 continue;
             }
+
             let is_claimable = match &nack {
                 Some(nack) => claim.is_idle(nack),
                 None => claim.force,
@@ -298,6 +303,7 @@ fn claim_ids(
             }
         }
     }
+
     reply.close_array(mark, written);
     outcome
 }
@@ -350,6 +356,7 @@ fn claim_from(
     let mut written = 0;
     let mut deleted = Vec::new();
     let mut from = Some(start);
+
     if let Some((consumer, created)) = consumer_or_new(group, consumer, claim.now_ms) {
         outcome.created = created;
         let mut remaining_visits = count.saturating_mul(SCAN_FACTOR);
@@ -360,6 +367,7 @@ fn claim_from(
                 break;
             };
             from = id.next();
+
             let mut cursor = log.cursor_at(id);
             if cursor.next_id().is_none() {
                 group.acknowledge(id);
@@ -371,6 +379,7 @@ fn claim_from(
         }
     }
     outcome.changes = (written + deleted.len()) as u64;
+
     // The next ID precedes the claimed entries in the reply, but is known only now.
     let claimed = reply.split_off(mark);
     reply.array(3);

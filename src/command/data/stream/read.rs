@@ -110,6 +110,7 @@ pub fn layout(args: Args<'_>) -> Option<XreadLayout> {
                 streams: rest / 2,
             });
         }
+
         at += match word {
             word if word.eq_ignore_ascii_case(b"block") => {
                 block_at = Some(at + 1);
@@ -192,6 +193,7 @@ fn parse_options(cx: &Cx<'_>, args: Args<'_>, in_group: bool) -> Result<XreadOpt
             return Err(Error::Syntax);
         }
     }
+
     check_repeats(
         args.from_index(options.keys_at)
             .up_to(options.streams)
@@ -279,6 +281,7 @@ impl<'a> StreamReplies<'a> {
 
 fn xread(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = parse_options(cx, args, false)?;
+
     // The IDs after which each stream is read.
     let mut after_ids: SmallVec<[StreamId; 8]> = SmallVec::new();
     for at in 0..options.streams {
@@ -296,6 +299,7 @@ fn xread(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             text => parse_id(text)?,
         });
     }
+
     let mut replies = StreamReplies::new(cx.reply);
     for (at, after_ids) in after_ids.iter().enumerate() {
         let key = cx.data.key(&args[options.keys_at + at]);
@@ -318,7 +322,9 @@ fn xread(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if replies.end() {
         return Ok(());
     }
-    // `$` refers to the arrival of the command, not to a later run.
+
+    // `$` means the last ID when the command arrived. A blocked command runs again, and would then
+    // skip the entries that woke it, so it waits with the resolved IDs.
     let resolved = || {
         let ids: Vec<IdText> = after_ids.iter().map(|id| IdText::of(*id)).collect();
         let word = |(at, word)| match ids.get(usize::wrapping_sub(at, options.id_at(0))) {
@@ -345,6 +351,7 @@ fn block_or_null(
         cx.reply.null_array();
         return Ok(());
     };
+
     let keys: SmallVec<[&[u8]; 8]> = args
         .from_index(options.keys_at)
         .iter()
@@ -389,6 +396,8 @@ fn xreadgroup(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         .ok_or(Error::Fixed("ERR Missing GROUP option for XREADGROUP"))?;
     let group = &args[group_at];
     let consumer = &args[group_at + 1];
+
+    // A read changes its group, so all streams and IDs are checked before the first one is read.
     let mut after_ids: SmallVec<[Option<StreamId>; 8]> = SmallVec::new();
     for at in 0..options.streams {
         let key = cx.data.key(&args[options.keys_at + at]);
@@ -404,6 +413,7 @@ fn xreadgroup(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             text => Some(parse_id(text)?).filter(|id| *id != StreamId::MAX),
         });
     }
+
     let mut replies = StreamReplies::new(cx.reply);
     for (at, after_ids) in after_ids.into_iter().enumerate() {
         let key = cx.data.key(&args[options.keys_at + at]);
@@ -419,6 +429,7 @@ fn xreadgroup(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             no_ack,
             now_ms,
         };
+
         let (outcome, _) = edit(&mut cx.data, &key, |stream| {
             read_group(stream, &mut replies, &request)
         })?;
@@ -427,6 +438,7 @@ fn xreadgroup(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         cx.data.dirty += u64::from(outcome.served);
     }
+
     if replies.end() {
         return Ok(());
     }
@@ -466,6 +478,7 @@ fn read_group(
             ),
             None => write_new(replies.begin(request.key), log, group, consumer, request),
         };
+
         Some(
             EditOutcome::changed_if(created || delivered > 0, ReadOutcome { served, created })
                 .preserve_watches(),
@@ -488,6 +501,7 @@ fn write_new(
     let mut cursor = log.cursor(start, StreamId::MAX, Direction::Forward);
     let mark = reply.deferred_array();
     let mut delivered = 0;
+
     while (request.count == 0 || delivered < request.count)
         && let Some(id) = cursor.next_id()
     {
@@ -506,6 +520,7 @@ fn write_new(
         delivered += 1;
     }
     reply.close_array(mark, delivered);
+
     if delivered > 0
         && !request.no_ack
         && let Some(consumer) = group.consumer_mut(consumer)
@@ -528,6 +543,7 @@ fn write_pending(
     let mark = reply.deferred_array();
     let mut from = after_ids.next();
     let mut delivered = 0;
+
     while (request.count == 0 || delivered < request.count)
         && let Some(id) = from.and_then(|from| group.consumer(consumer)?.pending_from(from).next())
     {

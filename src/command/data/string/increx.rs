@@ -246,6 +246,7 @@ fn add<N: Number>(
 ) -> Result<(), Error> {
     let [lower, upper] = options.bounds::<N>()?;
     let expiry = options.expiry(cx.now_ms)?;
+
     let found = find_string(cx, key)?;
     let present = match number_text(cx.data.db(key), found).map(|text| N::parse(&text)) {
         None => N::ZERO,
@@ -253,6 +254,7 @@ fn add<N: Number>(
         Some(Some(_)) => return Err(Error::Fixed("ERR value cannot be Infinity")),
         Some(None) => return Err(N::INVALID),
     };
+
     let overflow = if increment < N::ZERO {
         Extended::TooLow
     } else {
@@ -262,6 +264,7 @@ fn add<N: Number>(
         .checked_add(increment)
         .map_or(overflow, Extended::Finite);
     let bounded = sum.clamp(lower, upper);
+
     let [value, applied] = match bounded {
         Extended::Finite(value) if bounded == sum || options.saturates => {
             let applied = value.checked_sub(present).ok_or(N::OVERFLOW)?;
@@ -276,6 +279,7 @@ fn add<N: Number>(
         _ if options.saturates => return Err(N::OVERFLOW),
         _ => [present, N::ZERO],
     };
+
     cx.reply.array(2);
     value.write(cx.reply);
     applied.write(cx.reply);

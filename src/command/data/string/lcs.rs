@@ -91,6 +91,7 @@ fn lcs(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let left_found = get_string(cx, &left).map_err(|_| Error::LcsTypes)?;
     let right_found = get_string(cx, &right).map_err(|_| Error::LcsTypes)?;
     let options = LcsRequest::parse(args.from_index(3))?;
+
     // Reading the second key may remove an expired entry, which invalidates the first result.
     let left_found = if left_found.is_some() {
         cx.data.find(&left)
@@ -100,8 +101,12 @@ fn lcs(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let left_length = string_length(cx.data.db(&left), left_found);
     let right_length = string_length(cx.data.db(&right), right_found);
     check_size(cx, left_length, right_length)?;
+
     let left = value(cx, &left, left_found);
     let right = value(cx, &right, right_found);
+
+    // The search takes time in proportion to the product of the lengths, so it runs without the
+    // locks.
     locks::release(cx, args);
     if options.length {
         cx.reply.integer(common_length(&left, &right) as i64);
@@ -194,6 +199,7 @@ impl CommonSubsequence {
         let length = walk(left, right, |at_left, at_right, is_up| {
             up[at_left * words_a_row + at_right / 64] |= u64::from(is_up) << (at_right % 64);
         });
+
         let mut parts: Vec<MatchingRange> = Vec::new();
         // Whether the last range can still grow, because no byte was skipped since.
         let mut open = false;

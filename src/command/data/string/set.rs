@@ -415,6 +415,7 @@ fn getdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn getex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let expiration = parse_getex(args.from_index(2))?;
+
     let key = cx.data.key(&args[1]);
     let now_ms = cx.data.now_ms();
     // The command usually extends the TTL, so REFRESH does not apply to it.
@@ -425,6 +426,9 @@ fn getex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.null();
         return Ok(());
     };
+
+    // As in Redis, an invalid time is an error only if the key exists, so it is parsed after the
+    // lookup.
     let db = cx.data.db(&key);
     let expires_at_ms = match expiration {
         Expiration::Time(unit, number) => {
@@ -436,6 +440,7 @@ fn getex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             return Ok(());
         }
     };
+
     let mark = cx.reply.mark();
     write_value(cx.reply, db, Some(found));
     if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
@@ -446,6 +451,7 @@ fn getex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.truncate_to(mark);
         return Err(Error::OutOfMemory);
     }
+
     let event = if expires_at_ms.is_some() {
         "expire"
     } else {

@@ -117,13 +117,16 @@ fn add(cx: &mut Cx<'_>, args: Args<'_>, preset: AddOptions) -> Result<(), Error>
         return Err(Error::Syntax);
     }
     check(options, pairs.len() / 2)?;
+
     let scores = pairs
         .iter()
         .step_by(2)
         .map(|text| parse_number(text).ok_or(Error::NotAFloat));
     let scores = scores.collect::<Result<SmallVec<[f64; 8]>, Error>>()?;
+
     let members = pairs.iter().skip(1).step_by(2);
     let outcome = add_members(cx, &args[1], scores.iter().copied().zip(members), options)?;
+
     if options.incr {
         match outcome.last {
             ZaddOutcome::New(score)
@@ -212,6 +215,7 @@ pub(crate) fn add_members<'a>(
             EditOutcome::changed_if(outcome.added + outcome.updated > 0, outcome)
         },
     )?;
+
     let Some((outcome, _)) = edited else {
         return Ok(AddedMembers {
             added: 0,
@@ -222,6 +226,7 @@ pub(crate) fn add_members<'a>(
     if outcome.last == ZaddOutcome::NotANumber {
         return Err(Error::Fixed("ERR resulting score is not a number (NaN)"));
     }
+
     let changed = outcome.added + outcome.updated;
     if changed > 0 {
         cx.data.dirty += changed.unsigned_abs();

@@ -204,6 +204,7 @@ impl AlgebraOptions {
             limit: 0,
         };
         let joins = operation != ZsetOperation::Diff && kind != ResultKind::Counts;
+
         let mut at = 0;
         while let Some(word) = words.get(at) {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
@@ -337,12 +338,14 @@ fn inputs<'d>(
             _ => None,
         }
     };
+
     let weight = |position| {
         weights
             .and_then(|weights| weights.get(position))
             .copied()
             .unwrap_or(1.0)
     };
+
     let inputs = keys
         .iter()
         .enumerate()
@@ -410,6 +413,7 @@ fn diff(inputs: &[WeightedInput<'_>], max: usize) -> Vec<(SmallBytes, f64)> {
     let Some((first, others)) = inputs.split_first() else {
         return result;
     };
+
     // Asking a small input about each member of a large one would be quadratic in all.
     let (small, large): (Vec<&WeightedInput<'_>>, Vec<_>) = others
         .iter()
@@ -421,6 +425,7 @@ fn diff(inputs: &[WeightedInput<'_>], max: usize) -> Vec<(SmallBytes, f64)> {
             true
         });
     }
+
     first.members.visit(|member, score| {
         let is_excluded = member.with_bytes(|bytes| excluded.contains(bytes));
         if !is_excluded
@@ -469,10 +474,12 @@ fn combine(
     let (keys, words) = parse_keys(args, at, &cx.command.full_name)?;
     look_up(cx, &keys)?;
     let options = AlgebraOptions::parse(words, keys.len(), operation, kind)?;
+
     let mut inputs = inputs(&cx.data, &keys, options.weights.as_deref());
     if operation != ZsetOperation::Diff {
         inputs.sort_by_key(|input| input.members.len());
     }
+
     let max = growth::room_bytes(cx) / MEMBER_BYTES;
     let members = match operation {
         ZsetOperation::Diff => diff(&inputs, max),
@@ -486,6 +493,7 @@ fn combine(
             members
         }
     };
+
     if members.len() > max {
         return Err(growth::NO_ROOM_TO_WORK);
     }

@@ -201,6 +201,7 @@ impl<'a> ZmpopRequest<'a> {
             Some(word) if word.eq_ignore_ascii_case(b"max") => ZsetEnd::Max,
             _ => return Err(Error::Syntax),
         };
+
         let mut count = None;
         let mut options = Options::new(args.from_index(at + 1));
         while let Some(name) = options.next_name() {
@@ -210,6 +211,7 @@ impl<'a> ZmpopRequest<'a> {
             let error = Error::Fixed("ERR count should be greater than 0");
             count = Some(parse_at_least(options.value()?, 1, error)?);
         }
+
         Ok(Self {
             keys: args.from_index(1),
             key_count,
@@ -302,6 +304,7 @@ fn pop(
             } else {
                 len - count..len
             };
+
             let members = set
                 .as_ref()
                 .range_of_ranks(span.clone(), end == ZsetEnd::Max);
@@ -316,6 +319,7 @@ fn pop(
     let Some((count, key_outcome)) = popped.inspect_err(|_| cx.reply.truncate_to(mark))? else {
         return Ok(false);
     };
+
     if count > 0 {
         cx.data.dirty += count as u64;
         let event = if end == ZsetEnd::Min {
@@ -348,6 +352,7 @@ fn write<'a>(
             reply.array(count);
         }
     }
+
     for (member, score) in members {
         if matches!(form, PopReplyForm::Pairs | PopReplyForm::PairsOfKey) {
             reply.array(2);

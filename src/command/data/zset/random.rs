@@ -80,11 +80,13 @@ fn zrandmember(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         Some(_) => return Err(Error::Syntax),
     };
+
     let key = cx.data.key(&args[1]);
     let Some(set) = cx.data.get_value::<SortedSet>(&key)? else {
         cx.reply.array(0);
         return Ok(());
     };
+
     let len = set.len();
     let rng = &mut cx.worker.rng;
     let start = cx.reply.mark();
@@ -148,6 +150,7 @@ fn zscan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         write_scan(cx.reply, |_| (0, 0));
         return Ok(());
     };
+
     let options = ScanOptions::parse(args.from_index(3), ValueType::SortedSet)?;
     write_scan(cx.reply, |reply| {
         let mut written = 0;

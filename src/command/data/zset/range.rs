@@ -189,6 +189,7 @@ impl<'a> RangeRequest<'a> {
         let mut offset = 0;
         let mut limit = -1;
         let mut at = 2;
+
         while let Some(word) = args.get(at) {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
             if !preset.stores && is(b"withscores") {
@@ -208,6 +209,7 @@ impl<'a> RangeRequest<'a> {
             }
             at += 1;
         }
+
         let by = by.unwrap_or(RangeBy::Rank);
         let is_reverse = is_reverse.unwrap_or(false);
         if limit != -1 && by == RangeBy::Rank {
@@ -220,6 +222,9 @@ impl<'a> RangeRequest<'a> {
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
+
+        // A reversed range of scores or members names its maximum first. Ranks keep their order,
+        // because they then count from the other end.
         let (min, max) = if is_reverse {
             (stop, start)
         } else {
@@ -235,6 +240,7 @@ impl<'a> RangeRequest<'a> {
             RangeBy::Score => RangeSelector::Scores(parse_score_range(min, max)?),
             RangeBy::Lex => RangeSelector::Members(parse_lex_range(min, max)?),
         };
+
         Ok(Self {
             selector,
             is_reverse,
@@ -259,6 +265,7 @@ impl<'a> RangeRequest<'a> {
             RangeSelector::Scores(range) => set.ranks_by_score(range),
             RangeSelector::Members(range) => set.ranks_by_lex(range),
         };
+
         // As in Redis, a negative offset is beyond the end.
         let offset = usize::try_from(self.offset)
             .unwrap_or(usize::MAX)
@@ -266,6 +273,7 @@ impl<'a> RangeRequest<'a> {
         let limit = usize::try_from(self.limit)
             .unwrap_or(usize::MAX)
             .min(span.len() - offset);
+
         if self.is_reverse {
             let end = span.end - offset;
             end - limit..end

@@ -98,6 +98,7 @@ impl FunctionCache {
             .find(name)
             .map(|(library, at)| (Arc::clone(library), at));
         let (library, at) = found.ok_or(NOT_FOUND)?;
+
         if !self.loaded.contains_key(&library.id) {
             let registered = self.load(cx, &library.source)?.1;
             let is_same = registered
@@ -113,6 +114,7 @@ impl FunctionCache {
                     library.name
                 )));
             }
+
             self.loaded.insert(
                 library.id,
                 LoadedLibrary {
@@ -121,6 +123,7 @@ impl FunctionCache {
                 },
             );
         }
+
         let number = self
             .loaded
             .get(&library.id)
@@ -200,6 +203,7 @@ impl FunctionCache {
         self.clear_if_tainted();
         let (name, registered) = self.load(cx, source)?;
         self.unload(registered.iter().map(|function| function.number));
+
         let functions = registered
             .into_iter()
             .map(
@@ -215,6 +219,7 @@ impl FunctionCache {
                 },
             )
             .collect();
+
         Ok(Library {
             id: cx.hub.scripting.functions.next_library_id(),
             name,

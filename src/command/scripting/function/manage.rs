@@ -159,8 +159,10 @@ fn load(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         replaces = true;
     }
+
     let source = &args[args.len() - 1];
     let name = header::parse(source).map_err(Error::err)?;
+
     if cx.hub.cluster.is_enabled() {
         let policy = if replaces {
             RestorePolicy::Replace
@@ -172,13 +174,15 @@ fn load(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         return Ok(());
     }
-    // Refuse a library that exists before loading it.
+
+    // Loading runs the library's code, so a name that is taken is refused before that.
     if name.engine.eq_ignore_ascii_case("lua")
         && !replaces
         && cx.hub.scripting.functions.current().contains(&name.name)
     {
         return Err(conflict_error(LibraryError::Library(name.name), true));
     }
+
     let present = cx.hub.scripting.functions.current();
     let replaced_bytes = present
         .get(&name.name)
@@ -192,12 +196,14 @@ fn load(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             "ERR Function libraries exceed lua-memory-limit: delete a library and try again",
         ));
     }
+
     let library = with_cache(cx, |cx, cache| cache.describe(cx, source))?;
     cx.hub
         .scripting
         .functions
         .load(library, replaces)
         .map_err(|conflict| conflict_error(conflict, true))?;
+
     cx.data.dirty += 1;
     cx.reply.bulk(name.name.as_bytes());
     Ok(())

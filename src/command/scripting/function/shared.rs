@@ -44,6 +44,7 @@ pub fn install(hub: &Hub, agreed: &AgreedSettings) {
             error!("this node lacks the function library {name}, because it cannot decode it");
             continue;
         };
+
         let known = before
             .get(name)
             .filter(|known| known.source == source && known.functions == registered);
@@ -58,12 +59,14 @@ pub fn install(hub: &Hub, agreed: &AgreedSettings) {
             })
         }));
     }
+
     for deleted in before
         .iter()
         .filter(|library| !agreed.entries.contains_key(&library.name))
     {
         functions.foreign_changes.insert(&deleted.name);
     }
+
     if let Err(conflict) = functions.add(&libraries, RestorePolicy::Flush) {
         error!(
             "this node keeps its function libraries: {}",
@@ -93,6 +96,7 @@ pub fn add(
     if agreed::change(cx, LIBRARIES, plan)?.is_none() {
         return Ok(false);
     }
+
     let names: Vec<String> = sources
         .iter()
         .filter_map(|source| Some(header::parse(source).ok()?.name))
@@ -130,9 +134,11 @@ pub(crate) fn delete(cx: &mut Cx<'_>, name: &[u8]) -> Result<bool, Error> {
             Err(LIBRARY_NOT_FOUND)
         }
     };
+
     if agreed::change(cx, LIBRARIES, plan)?.is_none() {
         return Ok(false);
     }
+
     cx.hub
         .scripting
         .functions
@@ -161,6 +167,7 @@ fn plan_addition(
     let mut new = libraries.to_vec();
     new.retain(|library| policy != RestorePolicy::Append || !is_repeated(library));
     current.check(&new, policy)?;
+
     let mut entries: Entries = new
         .iter()
         .map(|library| (library.name.clone(), Some(encode(library))))

@@ -117,6 +117,7 @@ fn library(lua: &Lua, settings: SharedSettings, next: Function) -> Result<Table>
     with("decode_invalid_numbers", |args, shared| {
         set_switch(args, shared, |all| &mut all.decode_invalid_numbers)
     })?;
+
     let shared = Rc::clone(&settings);
     let own_next = next.clone();
     table.raw_set(
@@ -128,6 +129,7 @@ fn library(lua: &Lua, settings: SharedSettings, next: Function) -> Result<Table>
         "decode",
         function(lua, move |args| decode(args, shared.get()))?,
     )?;
+
     let fresh =
         move |args: &CallArgs<'_>| library(args.lua(), SharedSettings::default(), next.clone());
     table.raw_set("new", function(lua, fresh)?)?;
@@ -287,6 +289,7 @@ fn named_option(args: &CallArgs<'_>, position: usize, names: &[&str]) -> Result<
 fn set_sparse_array(args: &CallArgs<'_>, shared: &Cell<CjsonSettings>) -> Result<MultiValue> {
     check_argument_count(args, 3)?;
     let mut settings = shared.get();
+
     if let Some(choice) = named_option(args, 1, &["off", "on"])? {
         settings.encode_sparse_convert = choice == 1;
         shared.set(settings);
@@ -299,6 +302,7 @@ fn set_sparse_array(args: &CallArgs<'_>, shared: &Cell<CjsonSettings>) -> Result
         settings.encode_sparse_safe = safe;
         shared.set(settings);
     }
+
     let CjsonSettings {
         encode_sparse_convert,
         encode_sparse_ratio,

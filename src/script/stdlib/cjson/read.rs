@@ -317,6 +317,7 @@ impl<'a> JsonReader<'a> {
             b'f' | b'i' | b'I' | b'n' | b'N' | b't' | b'+' => {}
             _ => return self.fault("invalid token"),
         }
+
         for (word, token) in [
             ("true", JsonToken::Boolean(true)),
             ("false", JsonToken::Boolean(false)),
@@ -327,6 +328,7 @@ impl<'a> JsonReader<'a> {
                 return token;
             }
         }
+
         if self.allows_invalid_numbers && is_invalid_number(rest) {
             return self.number_token();
         }
@@ -354,6 +356,7 @@ impl<'a> JsonReader<'a> {
                 .count();
             self.string.extend_from_slice(&self.rest()[..unescaped]);
             self.at += unescaped;
+
             match self.peek(0) {
                 b'"' => {
                     self.at += 1;
@@ -362,6 +365,7 @@ impl<'a> JsonReader<'a> {
                 b'\\' => {}
                 _ => return self.fault("unexpected end of string"),
             }
+
             let byte = match self.peek(1) {
                 byte @ (b'"' | b'\\' | b'/') => byte,
                 b'b' => 8,

@@ -191,6 +191,7 @@ impl<'a> JsonWriter<'a> {
                 "Cannot serialise, excessive nesting ({depth})"
             )));
         }
+
         let layout = self.inspect_table(table)?;
         if let Some(length) = layout.length.filter(|length| *length > 0) {
             self.out.push(b'[');
@@ -201,6 +202,7 @@ impl<'a> JsonWriter<'a> {
             });
             return Ok(());
         }
+
         self.out.push(b'{');
         if layout.holds_tables {
             self.frames.push(TableFrame::Object {
@@ -210,6 +212,7 @@ impl<'a> JsonWriter<'a> {
             });
             return Ok(());
         }
+
         let mut is_first = true;
         let mut problem = None;
         let walked = table.for_each(|key: Value, value: Value| {
@@ -228,6 +231,7 @@ impl<'a> JsonWriter<'a> {
             Some(error) => return Err(error),
             None => walked?,
         }
+
         self.out.push(b'}');
         Ok(())
     }
@@ -240,6 +244,7 @@ impl<'a> JsonWriter<'a> {
         table.for_each(|key: Value, value: Value| {
             self.steps.step()?;
             holds_tables |= value.is_table();
+
             let index = match key {
                 Value::Integer(index) => index as f64,
                 Value::Number(index) => index,
@@ -249,6 +254,7 @@ impl<'a> JsonWriter<'a> {
                 is_array = false;
                 return Ok(());
             }
+
             items += 1;
             if index > f64::from(highest) {
                 // As in Redis, an index beyond 32 bits makes the length negative, and the table an
@@ -261,12 +267,14 @@ impl<'a> JsonWriter<'a> {
             }
             Ok(())
         })?;
+
         if !is_array {
             return Ok(TableLayout {
                 length: None,
                 holds_tables,
             });
         }
+
         let CjsonSettings {
             encode_sparse_ratio: ratio,
             encode_sparse_safe: safe,
@@ -279,6 +287,7 @@ impl<'a> JsonWriter<'a> {
                 "Cannot serialise table: excessively sparse array".to_owned(),
             ));
         }
+
         Ok(TableLayout {
             length: (!is_sparse).then_some(highest),
             holds_tables,

@@ -28,6 +28,7 @@ pub fn open(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("pack", function(lua, pack)?)?;
     table.raw_set("unpack", function(lua, |args| unpack(args, 0, 0))?)?;
+
     let unpack_one = |args: &CallArgs<'_>| {
         let offset = args.integer_or(2, 0)?;
         unpack(args, 1, offset)
@@ -39,6 +40,7 @@ pub fn open(lua: &Lua) -> Result<Table> {
         unpack(args, limit, offset)
     };
     table.raw_set("unpack_limit", function(lua, unpack_limit)?)?;
+
     for (field, text) in [
         ("_NAME", NAME),
         ("_VERSION", VERSION),
@@ -83,6 +85,7 @@ fn unpack(args: &CallArgs<'_>, limit: i64, offset: i64) -> Result<MultiValue> {
             offset as i32, length as i32
         )));
     };
+
     let is_all = limit == 0 && start == 0;
     let mut reader = MsgpackReader::new(rest);
     let mut values = MultiValue::new();
@@ -96,6 +99,7 @@ fn unpack(args: &CallArgs<'_>, limit: i64, offset: i64) -> Result<MultiValue> {
                 .map_err(|problem| problem.into_lua_error(args))?,
         );
     }
+
     if !is_all {
         let next = if reader.remaining_bytes() == 0 {
             -1
@@ -161,9 +165,11 @@ fn value(
                 Value::Table(table)
             }
         };
+
         if open.len() > DEPTH_MAX {
             return Err(CallError::Text(TOO_DEEP.to_owned()));
         }
+
         // A container is stored in its parent once it is complete, because it may be the key of a
         // map.
         let mut is_whole = !value.is_table() || open.last().is_some_and(OpenContainer::is_complete);

@@ -68,6 +68,7 @@ impl<'a> MsgpackReader<'a> {
             return Err(MsgpackError::UnknownType);
         }
         self.take(1)?;
+
         Ok(match first {
             0x00..=0x7f | 0xe0..=0xff => MsgpackItem::Integer(i64::from(first.cast_signed())),
             0x80..=0x8f => MsgpackItem::Map(u32::from(first & 0x0f)),

@@ -29,6 +29,7 @@ fn fail(args: &CallArgs<'_>, error: FormatError) -> Error {
 fn pack(args: &CallArgs<'_>) -> Result<LuaString> {
     let text = args.string(1)?;
     let text = text.as_bytes();
+
     let mut format = Format::new(&text);
     let mut steps = args.steps();
     let mut out = Vec::new();
@@ -38,6 +39,7 @@ fn pack(args: &CallArgs<'_>) -> Result<LuaString> {
     while let Some(item) = format.next(position).map_err(|error| fail(args, error))? {
         steps.step()?;
         out.resize(out.len() + item.padding, 0);
+
         let mut size = item.size;
         match item.kind {
             ItemKind::Integer { .. } => {
@@ -54,6 +56,7 @@ fn pack(args: &CallArgs<'_>) -> Result<LuaString> {
                 let part = bytes
                     .get(..size_given)
                     .ok_or_else(|| args.bad(next + 1, "string too short"))?;
+
                 if out.len() + part.len() > max_bytes {
                     return Err(args.fail(TOO_LONG));
                 }
@@ -68,11 +71,13 @@ fn pack(args: &CallArgs<'_>) -> Result<LuaString> {
                 format.control(letter).map_err(|error| fail(args, error))?
             }
         }
+
         if !matches!(item.kind, ItemKind::Padding | ItemKind::Control(_)) {
             next += 1;
         }
         position = position.wrapping_add(item.padding).wrapping_add(size);
     }
+
     args.lua().create_string(out)
 }
 
@@ -107,6 +112,7 @@ fn unpack(args: &CallArgs<'_>) -> Result<MultiValue> {
     if first == 0 {
         return Err(args.bad(3, "offset must be 1 or greater"));
     }
+
     // A negative offset lies beyond any data.
     let mut position = usize::try_from(first).map_or(usize::MAX, |first| first - 1);
     let mut format = Format::new(&text);
@@ -120,6 +126,7 @@ fn unpack(args: &CallArgs<'_>) -> Result<MultiValue> {
         if results.len() >= RESULTS_MAX {
             return Err(args.fail("stack overflow (too many results)"));
         }
+
         let mut size = item.size;
         match item.kind {
             ItemKind::Integer { is_signed } => {
@@ -152,8 +159,10 @@ fn unpack(args: &CallArgs<'_>) -> Result<MultiValue> {
                 format.control(letter).map_err(|error| fail(args, error))?
             }
         }
+
         position = position.saturating_add(size);
     }
+
     results.push_back(Value::Number(position.wrapping_add(1) as f64));
     Ok(results)
 }
