@@ -159,6 +159,9 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
     } else {
         &paths.rdb
     };
+
+    // The counts are taken before the walk, because the file may lack any change or flush that
+    // comes during it.
     let started_at = hub.clock.unix_time();
     let changes = hub.stats.changes();
     let total_keys = (0..hub.config.load().databases as usize)
@@ -174,10 +177,12 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
         dir_owner::check(hub)?;
         // So `dir` never needs room for three snapshots. A file that stays does no other harm.
         let _ = remove(&paths.outdated);
+
         let mut file = ReplacingFile::create(path, options.pace)?;
         let saved = write_snapshot(hub, &mut file, recipient, options)?;
         // Another server may have started in the meantime.
         file.commit_if(|| dir_owner::check(hub))?;
+
         if recipient == Recipient::Successor {
             outdate_rdb_file(&paths)?;
         } else if !hub.cluster.is_enabled() || options.node.is_some() {
@@ -186,6 +191,7 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
         }
         Ok(saved)
     };
+
     let is_interrupted = |error: &io::Error| error.kind() == io::ErrorKind::Interrupted;
     let mut result = attempt();
     for _ in 1..ATTEMPTS {
@@ -193,6 +199,7 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
             result = attempt();
         }
     }
+
     // A node never loads an earlier snapshot, so that must not take the room of the one of its
     // shutdown.
     let result = match result {
@@ -204,6 +211,7 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
         Err(error) if error.kind() == CANCELLED => return Ok(()),
         result => result,
     };
+
     let ended_at = hub.clock.unix_time();
     let shown = path.display();
     let result = result.with_context(|| format!("cannot save the snapshot {shown}"));
@@ -215,6 +223,7 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
             human_memory(saved.bytes)
         );
     }
+
     let save = &mut hub.persistence.status().save;
     // A FLUSHALL during this snapshot waits for the next one.
     let is_outdated = save.flushes > flushes && !hub.persistence.has(Restriction::Loading);
@@ -225,6 +234,7 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
     save.last_attempt = Some((started_at, ended_at));
     save.error = result.as_ref().err().map(|error| format!("{error:#}"));
     save.failures += u64::from(result.is_err());
+
     let saved = result?;
     save.succeeded_at = ended_at;
     save.saved_changes = changes;

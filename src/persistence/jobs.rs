@@ -184,6 +184,7 @@ impl Jobs {
         if is_running && self.is_saving.load(Ordering::Acquire) {
             return;
         }
+
         self.save = None;
         // CONFIG SET may have turned `save` off since the start.
         self.hub.retire_restart_file();
@@ -203,6 +204,7 @@ impl Jobs {
         let hub = Arc::clone(&self.hub);
         let is_stopping = Arc::clone(&self.is_stopping);
         let is_saving = Arc::clone(&self.is_saving);
+        // The flag is set before the thread starts, because the thread clears it at its end.
         is_saving.store(true, Ordering::Release);
         self.save = spawn("larder-save", move || {
             if is_final {

@@ -130,6 +130,7 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, is_restart_file: boo
             };
         }
     };
+
     let is_own = matches!(parts, Parts::Own(_));
     let mut loaded = Loaded::default();
     let mut dictionaries = Dictionaries::default();
@@ -138,6 +139,7 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, is_restart_file: boo
     } else {
         Vec::new()
     };
+
     if hub.cluster.is_enabled() {
         match field(&head, NODE_FIELD).map_or(Ok(None), |value| {
             SavedNode::decode(value, config.format_levels())
@@ -152,6 +154,7 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, is_restart_file: boo
             }
         }
     }
+
     // The dictionaries must come before any key. An RDB file may come from anywhere, so it gets no
     // bytes to the decoder, whatever its contents claim.
     for (name, value) in &head {
@@ -159,6 +162,7 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, is_restart_file: boo
             dictionaries.add(value, Some(&hub.keyspace));
         }
     }
+
     let loader = Loader {
         hub,
         thresholds: thresholds(&config),
@@ -171,6 +175,7 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, is_restart_file: boo
         loaded: Mutex::new(loaded),
         dictionaries,
     };
+
     hub.keyspace.load_snapshot(|| {
         thread::scope(|scope| {
             for number in 1..config.worker_count() {
@@ -184,12 +189,17 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, is_restart_file: boo
             while loader.load_next() {}
         })
     });
+
+    // Damage is counted from gaps in the numbers of the sections, and a lost end leaves no gap.
     if is_own && !loader.order.lock().is_complete {
         hub.persistence.status().load.damaged_sections += 1;
     }
+
     hub.keyspace.end_restore();
+
     let mut loaded = loader.loaded.into_inner();
-    // A clock that was ahead has ended keys, which no journal names.
+    // A clock that was ahead during the load has made keys expire, and no journal names these. So
+    // the journals continue only if the clock has made no step.
     if wall_offset_ms(hub).abs_diff(clock_offset_ms) < CLOCK_STEP_MIN_MS {
         restore_journals(hub, &mut loaded);
     }
@@ -378,6 +388,7 @@ impl Loader<'_> {
         let now_ms = self.hub.clock.wall_ms();
         let mut counts = LoadStatus::default();
         let skip = |reason: &str, keys: u64| self.loaded.lock().skipped.add(reason, keys);
+
         let mut shards: Vec<(Vec<LoadedKey<'_>>, usize)> =
             (0..keyspace.shards()).map(|_| Default::default()).collect();
         let mut store = |shard: usize, keys: &mut Vec<LoadedKey<'_>>| {
@@ -386,6 +397,7 @@ impl Loader<'_> {
             counts.keys += count - refused;
             skip("no room within maxmemory", refused);
         };
+
         for item in batch.items() {
             match item {
                 Ok((db, Item::Key(_))) if db >= self.databases => {
@@ -402,6 +414,7 @@ impl Loader<'_> {
                             continue;
                         }
                     };
+
                     let map = keyspace.map_of(key.db);
                     let shard = map.shard_of(map.slot_of(&key.name));
                     let (keys, bytes) = &mut shards[shard];
@@ -417,6 +430,8 @@ impl Loader<'_> {
                     self.loaded.lock().functions.push(source.into_owned())
                 }
                 Ok((_, Item::Aux(name, value))) if *name == *KEYS_FIELD.as_bytes() => {
+                    // The number at the start of the file is only an upper bound, and the parts end
+                    // in any order. So the least one counts.
                     let keys = parse_number(&value);
                     let saved_keys = &mut self.loaded.lock().saved_keys;
                     *saved_keys = saved_keys.iter().copied().chain(keys).min();
@@ -436,6 +451,7 @@ impl Loader<'_> {
                 Err(error) => self.loaded.lock().error = Some(error.to_string()),
             }
         }
+
         let remaining = shards
             .iter_mut()
             .enumerate()
@@ -488,12 +504,14 @@ impl Loader<'_> {
             order.is_complete = usize::from(finished_slots) == SLOT_COUNT;
             persistence.set_loaded_slots(finished_slots);
         }
+
         {
             let load = &mut persistence.status().load;
             load.keys += counts.keys;
             load.expired_keys += counts.expired_keys;
             load.damaged_sections += damaged;
         }
+
         let now_ms = self.hub.clock.wall_ms();
         if now_ms >= order.logged_ms + LOG_MS {
             order.logged_ms = now_ms;

@@ -125,9 +125,11 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
             its other snapshots are backups for `larder import`"
         );
     }
+
     let Some((paths, path)) = config.snapshot_paths().zip(file::current_path(config)) else {
         return Ok(None);
     };
+
     // A cluster node creates and checks the directory with its state.
     if !config.is_clustered() && config.saves_unasked() {
         check_writable(&paths.rdb).map_err(|why| {
@@ -144,6 +146,7 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
     if replaced.is_none() && !config.is_clustered() {
         *hub.persistence.restart_file.lock() = Some(paths.restart);
     }
+
     let file = match open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -157,6 +160,7 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
             return Ok(None);
         }
     };
+
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     hub.persistence
         .begin_load(bytes.max(1), hub.clock.unix_time());
@@ -218,6 +222,7 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
     else {
         return Ok(None);
     };
+
     let loaded = LoadedFile { path };
     info!(
         "loading {} ({})",
@@ -237,6 +242,7 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
     if let Some(level) = unknown_level {
         bail!("{}: {level}", loaded.path.display());
     }
+
     let status = hub.persistence.status().load;
     if !is_outdated {
         let seconds = hub.clock.unix_time().since(status.started_at).as_secs_f64();
@@ -251,6 +257,7 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
             status.expired_keys
         );
     }
+
     let outdated = "it is not from a node's shutdown, so its keys may be outdated; `larder import` loads them all the same";
     let read_keys = status.keys + status.expired_keys + skipped.total();
     let lost = saved_keys.map(|keys| {
@@ -273,12 +280,14 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
     ];
     let problems: Vec<String> = problems.into_iter().flatten().collect();
     let problem = problems.join("; ");
+
     match replaced {
         Some(restart) if problem.is_empty() => remove_replaced(&loaded.path, &restart),
         Some(restart) => return Err(conflict(&loaded.path, &restart, &problem)),
         None if problem.is_empty() => {}
         None => keep(&loaded.path, Some(&file), &problem),
     }
+
     // The removal is quick while the file is open, because its blocks are freed only afterwards.
     hub.retire_restart_file();
     Ok(node.map(|node| RestoredNode { node, file: loaded }))
@@ -312,6 +321,7 @@ pub fn end(
         node: node.as_ref(),
         progress: &progress,
     };
+
     let save_file = || {
         let has_keys = !hub.persistence.has(Restriction::Loading)
             && hub.cluster.is_enabled() == node.is_some();
@@ -319,6 +329,7 @@ pub fn end(
         if !has_keys || is_saved || !hub.keeps_keys_at_shutdown() {
             return Ok(());
         }
+
         let recipient = if hub.ends_with_rdb_file() {
             Recipient::Anyone
         } else {
@@ -340,6 +351,8 @@ pub fn end(
         wait_for_clients();
         return saved;
     }
+
+    // Clients may write until their connections end, and the snapshot must have those writes.
     wait_for_clients();
     jobs.stop();
     save_file()

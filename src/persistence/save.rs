@@ -92,12 +92,14 @@ pub(crate) fn write_snapshot(
         ),
         Recipient::Other(rdb_version) => Some(rdb_version),
     };
+
     let _turn = loop {
         (options.progress)(0)?;
         if let Some(turn) = hub.persistence.walk_turn.try_lock_for(WAIT) {
             break turn;
         }
     };
+
     let header = rdb_version.map_or(RESTART_HEADER, RdbVersion::header);
     let mut writer = SnapshotWriter::with_header(sink, header, Rng::from_entropy().next_u64())?;
     let mut records = RecordBuffer::default();
@@ -124,16 +126,19 @@ pub(crate) fn write_snapshot(
         }
         SnapshotWalk::for_restart(&hub.keyspace, dictionaries)
     };
+
     hub.persistence.set(Restriction::Saving, true);
     let slots = write_keys(hub, &mut writer, &mut records, walk, rdb_version, options);
     hub.persistence.set(Restriction::Saving, false);
     let slots = slots?;
+
     let ranges = format_ranges(&slots);
     writer.flush_records(&mut records)?;
     writer.field(SLOTS_FIELD, ranges.as_bytes())?;
     if rdb_version.is_none() {
         writer.field(KEYS_FIELD, records.keys.to_string().as_bytes())?;
     }
+
     let bytes = writer.finish(&mut records)?.1;
     Ok(Saved {
         keys: records.keys,
@@ -197,6 +202,7 @@ fn write_keys(
         bytes: writer.written_bytes(),
     };
     let mut longest_step_ns = 0;
+
     loop {
         let now = hub.clock.unix_time();
         let is_wanted = |slot| {
@@ -209,6 +215,7 @@ fn write_keys(
             }
             is_wanted
         };
+
         // The system call is too slow for a snapshot at full speed.
         let began_ns = (options.pace == SavePace::Background).then(thread_cpu_ns);
         let step = walk
@@ -217,6 +224,7 @@ fn write_keys(
                 let reason = "clients flushed or rewrote the keys of a slot while it was saved";
                 io::Error::new(io::ErrorKind::Interrupted, reason)
             })?;
+
         if let Some(version) = version {
             hub.persistence.check_version(
                 version,
@@ -225,12 +233,15 @@ fn write_keys(
                 now,
             )?;
         }
+
         longest_step_ns =
             longest_step_ns.max(began_ns.map_or(0, |began_ns| thread_cpu_ns() - began_ns));
+
         match step {
             WalkStep::Done => {
                 hub.persistence.status().save.longest_step = Duration::from_nanos(longest_step_ns);
-                // They follow the keys, so that they also have the evictions during the walk.
+                // The journals follow the keys, so that they also have the evictions during the
+                // walk.
                 for slot in options.node.iter().flat_map(|(_, saved)| saved.iter()) {
                     if let Some(journal) = hub.keyspace.saved_journal(slot) {
                         let value = postcard::to_allocvec(&(slot.number(), journal))
@@ -248,6 +259,7 @@ fn write_keys(
                 writer.complete_records(records, walk.finished_slots())?
             }
         }
+
         (options.progress)(records.keys)?;
         // Writers may wait for an incomplete record. Its bytes count at the next pause.
         if options.pace == SavePace::Background && step != WalkStep::InRecord {

@@ -25,6 +25,7 @@ pub(crate) fn save_first(hub: &Hub) {
         "saving the keys before the shutdown ({})",
         hub.shutdown_signal.source()
     );
+
     // Only one walk runs at a time, and that for a slow receiver could take very long.
     let receivers = hub.persistence.status().receivers.clone();
     for receiver in receivers {
@@ -56,6 +57,9 @@ pub(crate) fn save_first(hub: &Hub) {
         node: None,
         progress: &progress,
     };
+
+    // The count is taken before the walk. A write that the file may lack then changes it, and
+    // `restart::end` saves again.
     hub.persistence.status().final_changes = Some(hub.stats.changes());
     let saved = file::save(hub, Recipient::Anyone, options);
     if let Err(reason) = &saved {

@@ -30,6 +30,7 @@ impl Consensus {
         if message.to != self.id() {
             return Err("the message is for another node".to_owned());
         }
+
         if message.generation > self.generation() && message.request.is_from_leader() {
             self.join_generation(message.generation)
                 .await
@@ -41,9 +42,13 @@ impl Consensus {
                 message.generation
             ));
         }
+
         let raft = self.raft();
         let is_leaders = message.request.is_from_leader();
         let leadership = message.request.leadership();
+
+        // The contact is recorded before openraft sees the message, and `vote_reply` reads it after
+        // openraft has voted. So no vote misses a contact (rule R4).
         let contacts = &self.shared.leader_contacts;
         if is_leaders {
             contacts.record(leadership);
@@ -52,6 +57,7 @@ impl Consensus {
             response,
             contact_age_ns: contacts.age_except(leadership).as_nanos() as u64,
         };
+
         let reply = match message.request {
             RaftRequest::Append(append) => {
                 let appended = self.with_rng_seed(raft.append_entries(append)).await;
@@ -88,6 +94,7 @@ impl Consensus {
                     .map_err(|error| error.to_string());
             }
         };
+
         self.note_leader_message(is_leaders, reply.map_err(|error| error.to_string()))
     }
 

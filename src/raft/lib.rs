@@ -228,6 +228,7 @@ impl Consensus {
             let contact = Arc::new(Notify::new());
             let leader_contacts = Arc::new(LeaderContacts::new(clock));
             let round_trips = Arc::new(RoundTrips::default());
+
             let parts = CoreParts {
                 id,
                 storage: &storage,
@@ -246,6 +247,7 @@ impl Consensus {
                 generation,
                 watcher,
             });
+
             let shared = Shared {
                 id,
                 storage,
@@ -474,11 +476,13 @@ impl Consensus {
             table
                 .validate()
                 .map_err(|error| ConsensusError::InvalidTable(error.to_string()))?;
+
             let before = self.generation();
             let replacing = self.shared.replace_lock.lock().await;
             if self.generation() != before {
                 return Err(ConsensusError::AlreadyRecovered);
             }
+
             let latest = before.max(table.generation);
             let generation = latest
                 .next(self.id())
@@ -489,6 +493,7 @@ impl Consensus {
                 table: Box::new(table),
             };
             recovered.apply(&change).map_err(ConsensusError::Rejected)?;
+
             self.replace_core(generation, Some(recovered)).await?;
             drop(replacing);
             self.wait_until_leader(generation).await?;
@@ -519,14 +524,20 @@ impl Consensus {
         table: Option<SlotTable>,
     ) -> Result<(), ConsensusError> {
         let shared = &self.shared;
+        debug_assert!(
+            shared.replace_lock.try_lock().is_err(),
+            "two restarts must not overlap"
+        );
+
         let old = self.raft();
-        // The watcher would report the shutdown as a failure.
+        // The watcher would report the shutdown as a failure, so it ends first.
         shared.core.read().watcher.abort();
         shared.status.send_modify(|status| {
             status.is_leader = false;
             status.leader = None;
         });
         let _ = self.with_rng_seed(old.shutdown()).await;
+
         let failed = |error: ConsensusError| {
             shared
                 .status
@@ -537,6 +548,7 @@ impl Consensus {
         // The voters of the old generation take no part in the next election, so their contacts
         // stay unknown.
         self.assume_earlier_leases();
+
         let parts = CoreParts {
             id: shared.id,
             storage: &shared.storage,
@@ -556,6 +568,7 @@ impl Consensus {
             &shared.status,
             &shared.contact,
         );
+
         let before = self.generation();
         *shared.core.write() = RaftCore {
             raft,

@@ -139,6 +139,7 @@ impl RaftRequest {
                     }
                     last = Some(entry.log_id);
                 }
+
                 let knows = |id: &Option<LogId>| {
                     id.is_none_or(|id| is_in_range(&id) && id.leader_id <= append.vote.leader_id)
                 };
@@ -278,6 +279,7 @@ impl PeerClient {
             .unwrap_or(self.timing.node_timeout())
             .max(option.soft_ttl())
             .max(transmission);
+
         let began = TypeConfig::now();
         let reply =
             tokio::time::timeout(timeout, self.transport.call(self.to, body, timeout)).await;
@@ -290,7 +292,9 @@ impl PeerClient {
             }
             .into());
         };
+
         let answer = reply.map_err(|error| unreachable_error(&error.to_string()))?;
+        // The time of a request with a write includes the voter's disk, so it is no round trip.
         if write_timeout.is_none() {
             self.round_trips.record(self.to, began.elapsed());
         }

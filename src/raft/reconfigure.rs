@@ -50,10 +50,12 @@ impl Consensus {
             let Ok(_adjusting) = self.shared.reconfigure_lock.try_lock() else {
                 return Err(ConsensusError::Busy);
             };
+
             let wanted: BTreeSet<NodeId> = wanted.iter().copied().collect();
             if wanted.is_empty() {
                 return Err(ConsensusError::NoVoters);
             }
+
             let now = self.metrics();
             let voters: BTreeSet<NodeId> = now.membership_config.voter_ids().collect();
             let is_joint = now.membership_config.get_joint_config().len() > 1;
@@ -61,6 +63,9 @@ impl Consensus {
             if voters == wanted && !is_joint && unwanted == 0 {
                 return Ok(ReconfigureOutcome::Unchanged);
             }
+
+            // A leader that must not vote any more hands over first if a voter that stays can take
+            // over.
             if voters.contains(&self.id()) && !wanted.contains(&self.id()) {
                 let candidates: Vec<NodeId> = voters.intersection(&wanted).copied().collect();
                 if let Some(successor) = self.successor(&candidates) {
@@ -68,6 +73,7 @@ impl Consensus {
                     return Ok(ReconfigureOutcome::TransferredLeadership);
                 }
             }
+
             if voters != wanted || is_joint {
                 self.catch_up(&wanted).await?;
                 if !is_joint {
@@ -79,6 +85,9 @@ impl Consensus {
                 self.change_membership(MembershipChange::ReplaceAllVoters(wanted.clone()), true)
                     .await?;
             }
+
+            // No voter that stays could take over before the change, so the successor is one of the
+            // new set.
             if !wanted.contains(&self.id()) {
                 let candidates: Vec<NodeId> = wanted.iter().copied().collect();
                 let successor = self
@@ -87,6 +96,7 @@ impl Consensus {
                 self.transfer_leadership(successor).await?;
                 return Ok(ReconfigureOutcome::TransferredLeadership);
             }
+
             self.remove_learners(&wanted).await?;
             Ok(ReconfigureOutcome::Changed)
         })
@@ -105,10 +115,12 @@ impl Consensus {
             self.change_membership(MembershipChange::AddNodes(new), true)
                 .await?;
         }
+
         let learning: Vec<NodeId> = wanted
             .difference(&known.voter_ids().collect())
             .copied()
             .collect();
+
         let goal = self.metrics().last_log_index;
         if self
             .wait_for_metrics(|metrics| {
@@ -120,6 +132,7 @@ impl Consensus {
         {
             return Ok(());
         }
+
         let now = self.metrics();
         if now.replication.is_none() {
             return Err(ConsensusError::NotLeader);

@@ -69,12 +69,14 @@ pub(super) fn watch_metrics(
     let contact = Arc::clone(contact);
     let storage = storage.clone();
     let status = status.clone();
+
     let task = async move {
         let mut is_heard = false;
         let mut compaction = Compaction::default();
         let mut silence = pin!(sleep(timing.leader_stickiness()));
         let mut period = pin!(sleep(timing.heartbeat_pause()));
         let mut heartbeat_sent = TypeConfig::now();
+
         loop {
             let latest = metrics.borrow_watched().clone();
             let next = summarize(&latest, id, generation, timing, &storage, is_heard);
@@ -84,6 +86,7 @@ pub(super) fn watch_metrics(
             let has_lost_quorum = !next.is_leader && latest.last_quorum_acked.is_some();
             let has_learners = !next.learners.is_empty();
             let failed = latest.running_state.is_err();
+
             status.send_if_modified(|status| {
                 let differs = *status != next;
                 log_changes(status, &next, &storage);
@@ -93,13 +96,16 @@ pub(super) fn watch_metrics(
             if failed {
                 return;
             }
+
             compaction.advance(&raft, &latest, &storage).await;
+
             tokio::select! {
                 biased;
                 () = contact.notified() => {
                     is_heard = true;
                     silence.set(sleep(timing.leader_stickiness()));
-                    // A confirmation was a heartbeat to each voter.
+                    // For a leader, the contact is a confirmation, which was a heartbeat to each
+                    // voter but not to the learners.
                     if !has_learners {
                         period.set(sleep(timing.heartbeat()));
                     }
@@ -109,8 +115,8 @@ pub(super) fn watch_metrics(
                 // without messages.
                 () = &mut period, if is_leader || !is_heard => {
                     period.set(sleep(timing.heartbeat_pause()));
-                    // Without a quorum, it leaves the followers that it still reaches the time to
-                    // vote for another node.
+                    // A leader without a quorum sends only one heartbeat in a node timeout. That
+                    // leaves the followers that it still reaches the time to vote for another node.
                     let is_early = heartbeat_sent.elapsed() < timing.node_timeout();
                     if is_leader && !(has_lost_quorum && is_early) {
                         heartbeat_sent = TypeConfig::now();
@@ -122,6 +128,7 @@ pub(super) fn watch_metrics(
             }
         }
     };
+
     tokio::spawn(task).abort_handle()
 }
 
@@ -162,18 +169,22 @@ fn summarize(
         .membership()
         .non_write_voter_ids()
         .collect();
+
     let running = metrics.running_state.is_ok();
+    // The only voter is its own quorum, so it needs no answer.
     let alone = voters.len() == 1 && voters.contains(&id);
     let answered = metrics
         .last_quorum_acked
         .is_some_and(|acked| acked.elapsed() <= timing.node_timeout());
     let is_leader = running && metrics.state == ServerState::Leader && (alone || answered);
+
     let failure = metrics
         .running_state
         .as_ref()
         .err()
         .map(ToString::to_string)
         .or_else(|| storage.failure());
+
     RaftStatus {
         generation,
         term: Term(metrics.current_term),

@@ -192,6 +192,9 @@ impl RaftStorage {
         let Some((file, writing)) = &self.shared.file else {
             return;
         };
+
+        // The write for which this task has waited may have included its change, and then none is
+        // needed.
         let mut written = self.shared.flushed_change.lock().await;
         while *written < count {
             let began = TypeConfig::now();
@@ -208,6 +211,7 @@ impl RaftStorage {
                     write()
                 }
             };
+
             let failure = result.err().map(|error| error.to_string());
             let earlier = std::mem::replace(&mut *self.shared.failure.lock(), failure.clone());
             match (earlier, &failure) {
@@ -219,6 +223,7 @@ impl RaftStorage {
                 }
                 _ => {}
             }
+
             match failure {
                 Some(_) => tokio::time::sleep(RETRY).await,
                 None => {

@@ -96,9 +96,11 @@ impl MaintenanceLoop {
     ) -> Option<u64> {
         let began_ns = mono_ns();
         let mut longest_ns = HOUSEKEEPING_NS;
+        // Urgent ticks follow each other without a pause, so the time between them went to clients.
         if self.ticks > 0 {
             self.served_ns += began_ns.saturating_sub(self.ended_ns);
         }
+
         let own_shards = keyspace
             .shards()
             .saturating_sub(self.worker)
@@ -110,6 +112,7 @@ impl MaintenanceLoop {
                 self.served_ns = 0;
                 return None;
             }
+
             match keyspace.maintain(self.shard, now_ms, may_remove()) {
                 PendingWork::None => self.idle_shards += 1,
                 PendingWork::Housekeeping => self.idle_shards = 0,
@@ -118,18 +121,22 @@ impl MaintenanceLoop {
                     longest_ns = TICK_NS;
                 }
             }
+
             self.shard += self.workers;
             if self.shard >= keyspace.shards() {
                 self.shard = self.worker;
             }
+
             self.ended_ns = mono_ns();
             if self.ended_ns.saturating_sub(began_ns) >= longest_ns {
                 break;
             }
         }
+
         if longest_ns == HOUSEKEEPING_NS {
             return Some(REST_MS);
         }
+
         self.ticks += 1;
         if self.ticks < TICKS_PER_REST {
             return Some(0);

@@ -93,13 +93,17 @@ impl Link<'_> {
         let max_bytes =
             Some(config.client_output_buffer_limit.replica.hard_bytes).filter(|bytes| *bytes > 0);
         let max_bytes = max_bytes.unwrap_or(CHANGED_MAX_BYTES) as usize;
+
+        // The record begins before the snapshot, so that each change is in at least one of them.
         let changed = ChangedKeys::begin(&self.hub.keyspace, config.databases as usize, max_bytes);
         let slots = router.served();
         let functions = self.hub.scripting.functions.version();
         self.send_snapshot(&slots)?;
+
         // Redis finds the end mark only at the end of a read, so no change may follow before it has
         // loaded.
         self.wait_until(|| self.receiver.is_online.load(Ordering::Acquire), u64::MAX)?;
+
         let commands = Reply::new(Proto::Resp2);
         let request = AckRequest::default();
         ChangeStream {
@@ -117,10 +121,13 @@ impl Link<'_> {
 
     /// Fails before the end mark unless the snapshot has the `needed` slots.
     fn send_snapshot(mut self, needed: &SlotSet) -> io::Result<()> {
+        // The length of the snapshot is not known in advance, so a random mark of 40 characters
+        // ends it, as in the diskless replication of Redis.
         let mut rng = Rng::from_entropy();
         let mark: String = (0..5)
             .map(|_| format!("{:08x}", rng.next_u64() as u32))
             .collect();
+
         let has_begun = Cell::new(false);
         let alive_ms = Cell::new(self.hub.clock.wall_ms());
         // Until this snapshot has its turn, Redis expects a line feed now and then.
@@ -133,6 +140,7 @@ impl Link<'_> {
             }
             link.check()
         };
+
         let sink = Prefixed {
             prefix: Some(format!("$EOF:{mark}\r\n")),
             link: self,
@@ -149,6 +157,7 @@ impl Link<'_> {
             Recipient::Other(self.receiver.version),
             options,
         )?;
+
         // A slot is left out while the node has no lease, too.
         if !needed.is_subset(&saved.slots) {
             return Err(io::Error::other(

@@ -101,6 +101,7 @@ impl<'a> ChangedKeys<'a> {
             shard,
             keys: Vec::new(),
         };
+
         for number in self.databases_in(shard) {
             let db = guard.db(number);
             let keys = db
@@ -135,9 +136,12 @@ impl ShardChanges<'_> {
         let mut changed = Vec::new();
         let mut bytes = 0;
         let mut buffer = ValueBuffer::default();
+
+        // A script that has reserved the shard may have done only some of its writes.
         if self.keyspace.is_reserved(self.shard) {
             return Ok(changed);
         }
+
         while changed.len() < KEYS_PER_STEP && bytes < BYTES_PER_STEP {
             let Some((number, keys)) = self.keys.last_mut() else {
                 break;
@@ -147,6 +151,7 @@ impl ShardChanges<'_> {
                 return Err(ChangesLost);
             }
             let name = batch.keys.pop().ok_or(ChangesLost)?;
+
             let db = guard.db(*number);
             let found = db.peek_live(&db.table.shard_map.key(&name), now_ms);
             let mut value = Vec::new();
@@ -157,6 +162,7 @@ impl ShardChanges<'_> {
                 put_attributes(&mut value, db.attributes(found));
             }
             let expires_at_ms = found.and_then(|found| db.expires_at_ms(found));
+
             bytes += value.len();
             changed.push(ChangedKey {
                 db: *number,
@@ -164,10 +170,12 @@ impl ShardChanges<'_> {
                 value,
                 expires_at_ms,
             });
+
             if keys.len() == 0 {
                 self.keys.pop();
             }
         }
+
         Ok(changed)
     }
 }

@@ -106,6 +106,7 @@ impl OpenSlot {
                 self.capture_buckets(table, out);
             }
         }
+
         match self {
             OpenSlot {
                 current: Some(_), ..
@@ -165,6 +166,7 @@ impl OpenSlot {
             } else {
                 STEP_BYTES
             };
+
         let mut handles = Vec::new();
         let mut entries = 0;
         while entries < STEP_ENTRIES
@@ -175,11 +177,13 @@ impl OpenSlot {
             for &handle in &handles {
                 table.prefetch_entry(handle);
             }
+
             for (at, &handle) in handles.iter().enumerate() {
                 // After a merge, the bucket may also have keys that the walk has passed.
                 if !self.needs(hash_of(&handle)) {
                     continue;
                 }
+
                 let next = begin_record(self, table, handle, out);
                 self.current = next.map(|next| (table.key(handle).into(), next));
                 if self.current.is_some() || out.bytes() >= end_bytes {
@@ -188,12 +192,14 @@ impl OpenSlot {
                     return;
                 }
             }
+
             // From now on `next_hash` covers the keys of this bucket, which keeps the set small.
             if !self.handled.is_empty() {
                 for handle in &handles {
                     self.handled.remove(&hash_of(handle));
                 }
             }
+
             self.next_hash = next;
             entries += handles.len().max(1);
         }
@@ -212,6 +218,7 @@ fn begin_record(
     let OpenSlot {
         dialect, now_ms, ..
     } = *open;
+
     let Metadata {
         expires_at_ms,
         attributes,
@@ -227,13 +234,15 @@ fn begin_record(
             .dictionaries
             .is_some()
             .then(|| table.accessed_ms(handle)),
-        // RESTORE takes either, so under LRU a counter would cost an imported key its idle time.
+        // RESTORE takes a counter or an idle time, but not both. So under LRU a counter would cost
+        // an imported key its idle time.
         counter: counter.filter(|_| table.clock.is_lfu),
         raw: raw && open.dictionaries.is_some(),
     };
     if meta.has_expired(now_ms) {
         return None;
     }
+
     let key = table.key(handle);
     if let Some(dictionaries) = &open.dictionaries
         && let Some(compressed) = table.compressed(handle)
@@ -248,6 +257,7 @@ fn begin_record(
         });
         return None;
     }
+
     // A long string is encoded after the release of the lock. A damaged value is left out, as if it
     // had been evicted.
     if let Some(string) = table.string(handle)
@@ -256,6 +266,7 @@ fn begin_record(
         out.push_shared(meta, key, string.to_bytes()?, dialect);
         return None;
     }
+
     match table.object_value(handle) {
         Some(value) if rdb::needs_parts(value) => {
             return out.push(meta, key, |out| rdb::encode_step(value, dialect, None, out));

@@ -181,18 +181,21 @@ impl Keyspace {
         {
             return false;
         }
+
         self.require_compression();
         if compression.is_sweeping()
             || !compression.has_work() && self.sweep_edited_hashes(TURNOVER_SHARE / 2)
         {
             return false;
         }
+
         // The cache may have filled since the last maintenance of its shards.
         if !compression.has_trainer.load(Ordering::Acquire)
             && compression.state.lock().setting.is_watching
         {
             self.visit_all_shards();
         }
+
         let state = compression.state.lock();
         let is_needed = self.may_train(&state) && state.schedule.is_needed(self.counted_bytes());
         // A sweep may have begun since the first check.
@@ -258,10 +261,12 @@ impl Keyspace {
         if !self.may_train(&state) {
             return;
         }
+
         let epoch = state.epoch;
         let present = state.setting.encoder.clone();
         let seed = state.trainings;
         drop(state);
+
         let sampled_bytes = self.counted_bytes().max(USED_BYTES_MIN);
         let began_ns = thread_cpu_ns();
         let trained = self.try_dictionary(present.as_deref(), seed);
@@ -273,9 +278,12 @@ impl Keyspace {
 
         let mut state = compression.state.lock();
         state.trainings += 1;
+        // The sample was drawn without the lock. After a change of the epoch, it may have values
+        // that must not get into a dictionary.
         if state.epoch != epoch {
             return;
         }
+
         let is_first = state.setting.encoder.is_none();
         let mut outcome = Outcome::Rejected;
         match &trained {
@@ -300,14 +308,16 @@ impl Keyspace {
             Ok(None) => outcome = Outcome::TooFewValues,
             Err(reason) => state.count_failure(reason),
         }
-        // All values may have become exempt. The sweep then needs a dictionary with nothing of
-        // them.
+
+        // A tainted dictionary must be replaced even if the training has brought none, as when all
+        // values have become exempt. The sweep then gets an empty one.
         if state.is_tainted {
             match compression.load(&mut state, &[], 0) {
                 Some(encoder) => self.adopt(&mut state, encoder),
                 None => compression.reset(&mut state),
             }
         }
+
         if !state.setting.is_watching {
             compression.change_setting(&mut state, true, None);
         }
@@ -316,6 +326,7 @@ impl Keyspace {
         if outcome == Outcome::TooFewValues {
             state.schedule.retry_after_growth(sampled_bytes);
         }
+
         drop(state);
         self.visit_all_shards();
         if let Ok(Some(trained)) = trained {
@@ -372,9 +383,11 @@ impl Keyspace {
         } else {
             return Ok(None);
         };
+
         let encoder = Encoder::new(&content, 0, &Arc::default(), 0)
             .ok_or("the dictionary cannot be loaded")?;
         let gain = sample.gain(present, &encoder);
+
         // This thread has just compressed a sample, so its contexts are about as large as those of
         // a worker.
         let context_bytes = codec::context_bytes() * self.context_count();
@@ -465,6 +478,7 @@ impl Keyspace {
             totals.add(db.table.compressed_values.totals);
             written = written + std::mem::take(&mut db.compressor.written);
         }
+
         let is_outdated =
             shard.compression.setting.version != compression.version.load(Ordering::Acquire);
         let is_published = totals == shard.compression.published
@@ -472,6 +486,7 @@ impl Keyspace {
         if !is_outdated && written.values == 0 && is_published {
             return;
         }
+
         let mut state = compression.state.lock();
         state.lacking_bytes += lacking_bytes;
         state.lacking_bytes -= std::mem::replace(
@@ -482,11 +497,13 @@ impl Keyspace {
         state
             .totals
             .subtract(std::mem::replace(&mut shard.compression.published, totals));
+
         if !is_outdated {
             // A shard has only a part of the writes, but that is a random sample of them.
             state.schedule.add(written, self.counted_bytes());
             return;
         }
+
         let setting = state.setting.clone();
         drop(state);
         let must_sweep = setting.encoder.is_some() && (setting.is_active || totals.values > 0);
@@ -496,6 +513,7 @@ impl Keyspace {
                 Sweeper::new(db).restart();
             }
         }
+
         if must_sweep {
             compression.sweeping.insert(number);
         }

@@ -160,8 +160,10 @@ impl HotValues {
             let is_intact = value.expand_into(&mut string);
             Plain::String(is_intact.then(|| Rc::new(string.into()))?)
         };
+
         let account = value.dictionary().hot_account();
-        // There may be more threads than the bounds assume.
+        // There may be more threads than the bounds assume, so the bound of all threads is checked,
+        // too.
         while self.bytes + bytes > max_bytes
             || account.bytes() + bytes > account.max_bytes.load(Relaxed)
         {
@@ -171,6 +173,7 @@ impl HotValues {
             self.bytes -= bytes;
             self.by_address.remove(&address);
         }
+
         account.bytes.fetch_add(bytes, Relaxed);
         let hot = HotValue {
             dictionary: Arc::downgrade(value.dictionary()),

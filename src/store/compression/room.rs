@@ -145,6 +145,7 @@ impl Keyspace {
         let room_bytes = self.room_to_expand();
         let has_room = shard.compression.setting.is_on_demand && !self.is_short_of_room();
         let mut has_work = false;
+
         for db in shard.dbs_mut() {
             db.compressor.has_room = has_room;
             // A sweep visits all entries, so it waits for more than a little room.
@@ -156,6 +157,7 @@ impl Keyspace {
             }
             has_work = has_work || Sweeper::new(db).slice(room_bytes > 0);
         }
+
         let sweeping = &self.compression.sweeping;
         if !has_work && sweeping.contains(number) {
             sweeping.take(ShardSet::of(number));
@@ -178,6 +180,8 @@ impl Keyspace {
         let mut busy = ShardSet::EMPTY;
         for _ in 0..slices {
             let budget = self.ledger.budget();
+            // An excess that has been worked off must not be tolerated again, so `sudden_bytes`
+            // shrinks with it.
             let excess = budget.excess().max(0);
             let sudden_bytes = self
                 .compression
@@ -192,6 +196,7 @@ impl Keyspace {
             {
                 return false;
             }
+
             let Some(number) = self
                 .compression
                 .sweeping
@@ -206,6 +211,7 @@ impl Keyspace {
                 busy.insert(number);
                 continue;
             };
+
             shard.exact = true;
             // A slab with some values that do not shrink becomes free only if these move.
             if self.ledger.is_fragmented() {
@@ -213,10 +219,12 @@ impl Keyspace {
             }
             self.sweep_slice(&mut shard);
             drop(shard);
+
             if excess_bytes() <= 0 {
                 break;
             }
         }
+
         !self.lacks_room_for_clients()
     }
 

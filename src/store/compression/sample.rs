@@ -89,6 +89,7 @@ impl Sample {
             }
             repeated_waits += 1;
         };
+
         let mut parts = Vec::new();
         for shard in 0..keyspace.shards() {
             let Some(guard) = lock(shard) else { continue };
@@ -100,15 +101,18 @@ impl Sample {
                 });
             }
         }
+
         let mut sample = Self {
             training: Values::with_capacity(training_bytes + BYTES_PER_STEP + VALUE_BYTES_MAX),
             entries: parts.iter().map(|part| part.entries).sum(),
             ..Self::default()
         };
+
         for _ in 0..STEPS_MAX.min(sample.entries as usize) {
             if parts.is_empty() || sample.training.bytes().len() >= training_bytes {
                 break;
             }
+
             let at = rng.weighted_index(parts.iter().map(|part| part.entries));
             let Some(guard) = lock(parts[at].shard) else {
                 parts.swap_remove(at);
@@ -118,6 +122,7 @@ impl Sample {
                 sample.draw_step(db, parts[at].db, rng);
             }
         }
+
         sample
     }
 
@@ -132,6 +137,7 @@ impl Sample {
                 continue;
             };
             self.draws += 1;
+
             if let Some(string) = table.compressed(handle)
                 && string.plain_bytes() > BLOCK_BYTES_MAX
             {
@@ -154,6 +160,7 @@ impl Sample {
             {
                 continue;
             }
+
             self.drawn_bytes += plain.len().saturating_sub(table.saved_bytes(handle)) as u64;
             if self.keys.insert((number, table.key_hash(handle).hash)) {
                 self.add(plain);

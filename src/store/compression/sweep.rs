@@ -171,6 +171,7 @@ impl<'a> Sweeper<'a> {
         let Some(mut cursor) = self.db.compressor.sweep.take() else {
             return false;
         };
+
         cursor.may_grow = may_grow;
         let end_bytes = *bytes + SLICE_BYTES;
         while *bytes < end_bytes {
@@ -252,6 +253,7 @@ impl<'a> Sweeper<'a> {
         if !compressor.is_on() || entry::is_marked_stale(cell) {
             return 0;
         }
+
         let mut buffer = Vec::new();
         let plain = plain_bytes(table, handle, &mut buffer);
         let candidate = plain
@@ -260,6 +262,7 @@ impl<'a> Sweeper<'a> {
             })
             .filter(|candidate| !compressor.skips(*candidate));
         let plain_bytes = candidate.and(plain).map_or(0, <[u8]>::len);
+
         match candidate.and_then(|candidate| compressor.compress(candidate)) {
             // If the arena is full, the entry stays as it is.
             Some(block) => {
@@ -285,6 +288,7 @@ impl<'a> Sweeper<'a> {
         let Some(compressed) = table.compressed(handle) else {
             return 0;
         };
+
         let key = table.key(handle);
         let is_hash = compressed.is_hash;
         let is_exempt = compressor.is_exempt(key);
@@ -295,6 +299,7 @@ impl<'a> Sweeper<'a> {
         if !is_outdated && !cursor.verifies {
             return 0;
         }
+
         let mut plain = Vec::new();
         if !compressed.expand_into(&mut plain)
             || cursor.verifies && is_hash && Hash::from_flat(&plain).is_none()
@@ -306,6 +311,7 @@ impl<'a> Sweeper<'a> {
         if !is_outdated {
             return plain_bytes;
         }
+
         let block = compressor
             .candidate(key, &plain, false)
             .and_then(|candidate| compressor.compress(candidate));
@@ -313,7 +319,10 @@ impl<'a> Sweeper<'a> {
             .as_ref()
             .map_or(plain_bytes, |block| block.content().len());
         let growth_bytes = new_bytes.saturating_sub(compressed.content().len());
-        // If the arena is full, the entry stays as it is.
+
+        // A value that may not grow yet keeps its form. Its bytes are noted, so that another sweep
+        // begins once there is room. If the arena is full, a conversion fails, and the entry stays
+        // as it is, too.
         if growth_bytes > 0 && !cursor.may_grow {
             compressor.unswept.lacking_bytes += growth_bytes;
         } else if let Some(block) = block {

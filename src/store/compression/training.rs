@@ -95,6 +95,7 @@ fn run_fast_cover(values: &Values) -> Result<(Vec<u8>, usize), &'static str> {
     {
         return Err("the sample is too small");
     }
+
     let count = u32::try_from(values.len()).map_err(|_| "the sample is too large")?;
     let mut parameters = ZDICT_fastCover_params_t {
         k: 0,
@@ -115,11 +116,13 @@ fn run_fast_cover(values: &Values) -> Result<(Vec<u8>, usize), &'static str> {
             dictID: 0,
         },
     };
+
     // An error is a small negative number.
     let checked = |result: usize| match result {
         0..=DICTIONARY_BYTES => Ok(result),
         code => Err(zstd_safe::get_error_name(code)),
     };
+
     let mut dictionary = vec![0_u8; DICTIONARY_BYTES];
     // SAFETY: The function writes at most the given length of `dictionary`. It reads `count`
     // lengths and as many bytes as these add up to, which `Values::push` guarantees. It keeps no
@@ -135,6 +138,7 @@ fn run_fast_cover(values: &Values) -> Result<(Vec<u8>, usize), &'static str> {
         )
     })?;
     dictionary.truncate(length);
+
     // SAFETY: The function only reads the given length of `dictionary`.
     let header_bytes = checked(unsafe {
         zstd_sys::ZDICT_getDictHeaderSize(dictionary.as_ptr().cast(), dictionary.len())
@@ -185,6 +189,7 @@ impl<'a> RunIndex<'a> {
         // The longest matches in ascending order, each with the number of its value.
         let mut longest = [(0, usize::MAX); SHARING_VALUES_MIN];
         let mut compared_bytes = 0;
+
         while place != 0 && compared_bytes < COMPARED_BYTES_MAX {
             let at = place as usize - 1;
             place = self.previous[at];
@@ -193,6 +198,7 @@ impl<'a> RunIndex<'a> {
             if self.sample.get(at + longest[0].0) != text.get(longest[0].0) {
                 continue;
             }
+
             let value = self.ends.partition_point(|end| *end <= at);
             let length = self.sample[at..self.ends[value]]
                 .iter()
@@ -200,6 +206,7 @@ impl<'a> RunIndex<'a> {
                 .take_while(|(own, other)| own == other)
                 .count();
             compared_bytes += length;
+
             let replaced = longest
                 .iter()
                 .position(|(_, other)| *other == value)
@@ -216,6 +223,7 @@ impl<'a> RunIndex<'a> {
 fn keep_shared_stretches(content: &mut [u8], values: &Values) {
     let original = content.to_vec();
     let index = RunIndex::new(&original, values);
+
     let mut by_shape: BTreeMap<Vec<u8>, Vec<Range<usize>>> = BTreeMap::new();
     let mut at = 0;
     while at < original.len() {
@@ -232,6 +240,7 @@ fn keep_shared_stretches(content: &mut [u8], values: &Values) {
         }
         at += 1;
     }
+
     content.fill(0);
     // Neighbours come from one value, and would show most digits of its numbers. So those that
     // differ only in digits trade places.

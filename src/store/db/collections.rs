@@ -244,6 +244,7 @@ impl Db {
             self.recycle_buffer(value.into_value());
             return Ok((edited.result, KeyOutcome::Removed));
         }
+
         let raw = T::TYPE == ValueType::Hash;
         let metadata = Metadata {
             expires_at_ms: self.expires_at_ms(found),
@@ -276,12 +277,15 @@ impl Db {
         now_ms: u64,
         edit: impl FnOnce(&mut T) -> EditOutcome<R>,
     ) -> Result<(R, KeyOutcome), EditError> {
+        // A snapshot needs the old value, and the log's tracker must see the edit. So both come
+        // first, although the edit may turn out to change nothing.
         if self.observers.is_active() {
             self.before_change(key.hashed, Some(found.handle));
             if let Some(mut writer) = self.log_writer() {
                 writer.track_edit(key, found.handle);
             }
         }
+
         let cell = self.table.arena.cell(self.handle(found));
         let number = entry::object_number(cell);
         let has_fields = T::TYPE == ValueType::Hash;
@@ -290,6 +294,7 @@ impl Db {
         } else {
             None
         };
+
         let edited = self.table.objects.edit(number, |object| {
             let value = T::of(&mut object.value)?;
             let edited = edit(value);
@@ -297,6 +302,9 @@ impl Db {
         });
         let (edited, before, after) = edited.expect("the object of an entry exists");
         let (edited, is_empty) = edited.ok_or(EditError::WrongType)?;
+
+        // A removal finds the entry in the field expiry index and subtracts its size as they are
+        // after the edit, so both are updated before it.
         if has_fields
             && self
                 .field_expiry
@@ -304,6 +312,7 @@ impl Db {
         {
             self.has_changed = true;
         }
+
         // Most edits fit into allocated memory and leave memory usage unchanged. Publishing it
         // would cost as much as the edit of a list.
         if after != before {
@@ -311,6 +320,7 @@ impl Db {
             self.eviction
                 .resized(&self.table.arena, self.handle(found), before, after);
         }
+
         if !edited.changed {
             self.touch(found, now_ms);
             return Ok((edited.result, KeyOutcome::Untouched));
@@ -319,11 +329,13 @@ impl Db {
             self.remove(key.hashed, found);
             return Ok((edited.result, KeyOutcome::Removed));
         }
+
         self.touch(found, now_ms);
         if has_fields {
             entry::set_raw(self.table.arena.cell_mut(found.handle));
             self.compressor.count_edit(before, after);
         }
+
         let part = if edited.preserves_watches {
             Edit::Unwatched
         } else {

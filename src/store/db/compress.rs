@@ -77,6 +77,7 @@ impl Db {
         if flat.capacity() <= SCRATCH_MAX_BYTES {
             self.scratch = flat;
         }
+
         let compressed = NewCompressedValue {
             block: block?,
             plain_bytes,
@@ -154,11 +155,13 @@ impl Db {
             is_object: false,
             is_hash,
         };
+
         let payload = block.with_head(&head.encode());
         let share = self
             .table
             .compressed_values
             .add(dictionary, Totals::of(payload));
+
         self.store_payload(
             key,
             found,
@@ -220,8 +223,11 @@ impl Db {
     ) -> Result<(), ArenaFull> {
         let CountedPayload { mut payload, share } = counted;
         let (head, block) = Head::decode(payload);
+        // A value counts as at least its plain length divided by `RATIO_MAX`. Only an object can be
+        // charged for bytes that it does not hold, so a shorter value needs one.
         let spare_bytes = (head.plain_bytes / RATIO_MAX).saturating_sub(payload.len());
         let own_key = (key.bytes.len() > INLINE_KEY_MAX).then(|| key.bytes.into());
+
         let mut object = None;
         let reference;
         if block.len() > INLINE_CONTENT_MAX || own_key.is_some() || spare_bytes > 0 {
@@ -244,6 +250,7 @@ impl Db {
             .concat();
             payload = &reference;
         }
+
         let content = EntryContent {
             kind: EntryKind::Compressed,
             key: stored_key(key),
@@ -251,7 +258,7 @@ impl Db {
             metadata,
         };
         let result = self.replace_value(key, found, &content, write);
-        // No entry refers to the compressed value, and an old entry is as it was.
+        // After an error, no entry refers to the compressed value, and an old entry is as it was.
         if result.is_err() {
             self.table.release(Belongings {
                 object,
@@ -278,6 +285,7 @@ impl Db {
             .as_ref()
             .map(AttributesBuf::as_attributes)
             .unwrap_or_default();
+
         let key = self.table.shard_map.key(&name);
         let found = self.found(handle);
         put(

@@ -306,6 +306,7 @@ impl Db {
         let mut scratch = std::mem::take(&mut self.scratch);
         scratch.clear();
         scratch.extend_from_slice(entry::payload(cell));
+
         let kept = entry::has_attributes(cell)
             .then(|| entry::attributes(cell).for_expiration(expires_at_ms));
         let attributes = kept
@@ -323,6 +324,7 @@ impl Db {
             payload: &scratch,
             metadata,
         };
+
         let result = if content.bytes(self.table.expiry_origin_ms) <= CELL_BYTES_MAX {
             self.write_entry(key, Some(found), &content, Write::Expiry)
         } else {
@@ -397,6 +399,7 @@ impl Db {
             attributes: Attributes::default(),
             ..metadata
         };
+
         if let Value::Hash(hash) = &value
             && self.compressor.concerns(BLOCK_BYTES_MAX)
         {
@@ -413,6 +416,7 @@ impl Db {
                 return result;
             }
         }
+
         self.put_plain_collection(key, found, value, metadata, write)
     }
 
@@ -433,6 +437,7 @@ impl Db {
             }
             _ => return self.put_object(key, found, value.without_slack(), metadata, write),
         };
+
         let mut payload = value
             .into_packed()
             .expect("the value has a packed encoding");
@@ -443,6 +448,7 @@ impl Db {
             payload: &payload,
             metadata,
         };
+
         let result = self.replace_value(key, found, &content, write);
         if payload.capacity() <= SCRATCH_MAX_BYTES {
             self.scratch = payload;
@@ -586,6 +592,8 @@ impl Db {
             self.before_change(key.hashed, Some(old));
         }
 
+        // The old cell is overwritten or freed below, but the indexes and queues still know the
+        // entry by its old times and size.
         let mut old_deadline_ms = self.table.expires_at_ms(old);
         let had_attributes = entry::has_attributes(self.table.arena.cell(old));
         let old_fields_ms = next_field_expiry_ms(&self.table, old);

@@ -169,6 +169,7 @@ impl Db {
                 dictionary,
             },
         };
+
         if let Some(value) = self.new_value_of(key, compressed) {
             return self.put(key, found, value, metadata, now_ms);
         }

@@ -155,6 +155,7 @@ impl Db {
         {
             return self.edit_object(key, found, now_ms, edit);
         }
+
         let mut buffer = std::mem::take(&mut self.scratch);
         buffer.clear();
         if let Some(old) = found.and_then(|found| self.plain_string(found)) {
@@ -162,6 +163,7 @@ impl Db {
         }
         edit(&mut buffer);
         let length = buffer.len();
+
         if length > CELL_BYTES_MAX {
             // Too long for any entry: the buffer itself becomes the value.
             let value = NewValue::Decoded(Value::Str(Bytes::from(buffer.into_boxed_slice())));
@@ -169,6 +171,7 @@ impl Db {
                 .put_edited(key, found, value, true, self.write_at(now_ms))
                 .map(|()| length);
         }
+
         let mut write = self.write_at(now_ms);
         // Only the log gains from knowing that the old bytes stay, so no other write pays for the
         // comparison.
@@ -187,6 +190,7 @@ impl Db {
                 length: added.len() as u16,
             };
         }
+
         let result = self.write_string(
             key,
             found,
@@ -214,6 +218,9 @@ impl Db {
         self.has_changed = true;
         let number = entry::object_number(self.table.arena.cell(self.handle(found)));
         let before = self.table.footprint(self.handle(found));
+
+        // `try_into_mut` needs the string by value, so the object leaves the table. It gets its
+        // number back, because the table reuses the one that was freed last.
         let object = self
             .table
             .objects
@@ -223,6 +230,7 @@ impl Db {
             self.table.objects.insert(object);
             return Err(ArenaFull);
         };
+
         let buffer = bytes
             .try_into_mut()
             .unwrap_or_else(|shared| BytesMut::from(&shared[..]));
@@ -232,6 +240,7 @@ impl Db {
             bytes: buffer,
             changed,
         } = string;
+
         let length = buffer.len();
         let spare_bytes = buffer.capacity() - length;
         let value = Value::Str(buffer.freeze());
@@ -241,12 +250,14 @@ impl Db {
             spare_bytes,
         });
         debug_assert_eq!(number, new_number);
+
         let cell = self.table.arena.cell_mut(self.handle(found));
         entry::payload_mut(cell).copy_from_slice(&new_number.to_le_bytes());
         entry::set_raw(cell);
         entry::clear_cost(cell);
         self.table.clock.follow(now_ms);
         self.table.clock.touch(cell);
+
         let after = self.table.footprint(self.handle(found));
         self.eviction
             .resized(&self.table.arena, self.handle(found), before, after);
@@ -330,6 +341,7 @@ impl Db {
             }
             EntryKind::Packed | EntryKind::Compressed => return None,
         };
+
         let cell = self.table.arena.cell_mut(self.handle(found));
         self.table.clock.follow(now_ms);
         self.table.clock.touch(cell);

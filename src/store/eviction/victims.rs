@@ -152,6 +152,7 @@ impl<'a> Evictor<'a> {
         let may_keep = eviction.policy.is_lfu() && !slice.is_urgent;
         let earlier_victims = victims.len();
         let mut kept = SmallVec::<[(Taken, u8); BLOCK_CELLS]>::new();
+
         eviction.visit(table, queue, |handle| {
             if !slice.is_open() || victims.len() == VICTIMS_PER_BATCH {
                 return Verdict::Stays;
@@ -175,6 +176,7 @@ impl<'a> Evictor<'a> {
         });
         slice.examined += BLOCK_CELLS;
 
+        // The visit borrows the queue and the arena, so the taken entries can leave only after it.
         for victim in &victims[earlier_victims..] {
             eviction.remove(&mut table.arena, victim.handle, victim.bytes);
         }

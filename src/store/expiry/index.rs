@@ -114,6 +114,7 @@ impl ExpiryIndex {
     ) {
         self.len += 1;
         self.earliest_ms = self.earliest_ms.min(expires_at_ms);
+
         let key = (expires_at_ms, handle);
         let found = if key >= self.last {
             self.sets
@@ -126,6 +127,7 @@ impl ExpiryIndex {
                 .map(|(&bound, set)| (bound, set))
         };
         let (bound, set) = found.expect("the first set has the lowest bound");
+
         if expires_at_ms > self.latest_ms {
             self.latest_ms = expires_at_ms;
             let expected = std::mem::replace(&mut self.latest_count, 1);
@@ -138,6 +140,7 @@ impl ExpiryIndex {
         } else if expires_at_ms == self.latest_ms {
             self.latest_count += 1;
         }
+
         // Within one millisecond, a new bound would need the expirations of all handles: a cache
         // miss for each.
         let len_max = if expires_at_ms == self.latest_ms && bound == self.last {
@@ -237,6 +240,7 @@ impl ExpiryIndex {
             if bound.0 > now_ms {
                 return;
             }
+
             // All entries of a set lie before the next bound. If that has passed, none of them
             // needs to be read.
             let whole = bounds
@@ -245,6 +249,7 @@ impl ExpiryIndex {
             let Some(set) = self.sets.get_mut(&bound) else {
                 return;
             };
+
             let room = max - expired.len();
             let before = expired.len();
             if whole && set.len() > room {
@@ -254,6 +259,7 @@ impl ExpiryIndex {
                 self.len -= room;
                 return;
             }
+
             if whole {
                 expired.extend(set.iter());
                 self.set_bytes -= set.heap_bytes();
@@ -278,6 +284,7 @@ impl ExpiryIndex {
                     self.earliest_ms = earliest_kept_ms;
                 }
             }
+
             self.len -= expired.len() - before;
             // The first set has no expired entry, so no later one has.
             if expired.len() == before {
@@ -303,6 +310,7 @@ impl ExpiryIndex {
         let Some(set) = self.sets.get_mut(&bound) else {
             return false;
         };
+
         let before = expired.len();
         set.retain(|handle| {
             let is_taken = expired.len() - before < max && is_selected(handle);
@@ -311,11 +319,13 @@ impl ExpiryIndex {
             }
             !is_taken
         });
+
         let taken = expired.len() - before;
         self.len -= taken;
         if taken > 0 {
             self.shrink(bound);
         }
+
         self.selected_from = if taken == max {
             from
         } else {
@@ -442,6 +452,7 @@ impl ExpiryIndex {
         let Some(set) = self.sets.remove(&bound) else {
             return;
         };
+
         let earlier = self
             .sets
             .get_mut(&before)
@@ -457,6 +468,7 @@ impl ExpiryIndex {
                 self.set_bytes += earlier.push(handle);
             }
         }
+
         if self.last == bound {
             self.last = before;
         }
@@ -471,6 +483,7 @@ impl ExpiryIndex {
         let bounds: Vec<Bound> = self.sets.keys().copied().collect();
         assert_eq!(bounds.last(), Some(&self.last));
         assert_eq!(bounds.get(1).unwrap_or(&NO_BOUND), &self.second);
+
         let mut len = 0;
         for (at, (bound, set)) in self.sets.iter().enumerate() {
             len += set.len();
@@ -487,6 +500,7 @@ impl ExpiryIndex {
                 );
             }
         }
+
         assert_eq!(len, self.len);
         assert_eq!(
             self.sets.values().map(HandleSet::heap_bytes).sum::<usize>(),

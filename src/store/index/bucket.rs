@@ -220,6 +220,7 @@ impl Bucket {
             let mut copied: SmallVec<[u8; 1024]> = SmallVec::from_slice(&old[from..from + tags]);
             let from = from + 2 * capacity_of(old);
             copied.extend_from_slice(&old[from..from + handles]);
+
             let new = arena.cell_mut(resized.handle);
             let to = head_of(new);
             new[to..to + tags].copy_from_slice(&copied[..tags]);
@@ -227,6 +228,7 @@ impl Bucket {
             new[to..to + handles].copy_from_slice(&copied[tags..tags + handles]);
             arena.free(self.handle);
         }
+
         resized.len = self.len;
         *self = resized;
         Ok(())
@@ -262,6 +264,7 @@ impl Bucket {
         cell.copy_within(head + 2 * last..head + 2 * last + 2, head + 2 * at);
         cell.copy_within(handles + 4 * last..handles + 4 * last + 4, handles + 4 * at);
         self.len -= 1;
+
         let churn = (last / CHURN_DIVISOR).min(CHURN_MAX);
         let kept = match mode {
             ShrinkMode::Eager => 3 * spare_capacity(last) + 1 + churn,
@@ -301,6 +304,7 @@ impl BucketView<'_> {
         if cell.is_empty() {
             return None;
         }
+
         let body = cell.get(head_of(cell)..)?;
         let (handles, _) = body
             .get(2 * (body.len() / BUCKET_ENTRY_BYTES)..)?
@@ -310,6 +314,7 @@ impl BucketView<'_> {
                 .get(at)
                 .map(|bytes| Handle::from_bits(u32::from_le_bytes(*bytes)))
         };
+
         // A bucket of less than six entries is too short for one comparison of sixteen tags.
         if body.len() < 2 * TAGS_PER_MATCH {
             for (at, other) in body.as_chunks().0.iter().take(len).enumerate() {
@@ -319,6 +324,7 @@ impl BucketView<'_> {
             }
             return None;
         }
+
         let mut base = 0;
         while base < len {
             // The handles follow the tags, so the last comparison stays within the cell.

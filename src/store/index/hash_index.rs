@@ -151,12 +151,18 @@ impl SlotDirectory {
         let number = self.branch(key.hash);
         let Branch { bucket: old, depth } = self.branches[number as usize];
         debug_assert!(depth < DEPTH_MAX && depth <= self.depth);
+
+        // A tag holds only the low bits of a hash, so the bit that decides an entry's side needs
+        // the whole hash.
         let upper = |hash: u64| hash >> (63 - depth) & 1 == 1;
         let sides: Vec<bool> = old
             .entries(arena)
             .map(|(_, handle)| upper(hash_of(handle)))
             .collect();
         let highs = sides.iter().filter(|&&high| high).count();
+
+        // A bucket records its branch, so the sibling's number is needed for the allocation. It
+        // leaves `vacant` only once nothing can fail.
         let sibling = self
             .vacant
             .last()
@@ -170,6 +176,7 @@ impl SlotDirectory {
             slot: key.slot,
             branch: sibling,
         };
+
         // Both halves are allocated before anything changes, so a full arena leaves the old bucket
         // in place.
         let mut low = Bucket::with_room(
@@ -183,6 +190,7 @@ impl SlotDirectory {
             arena.free(low.handle);
             return Err(ArenaFull);
         };
+
         for (at, &is_high) in sides.iter().enumerate() {
             let (tag, handle) = old.entry(arena, at);
             let (side, owner) = if is_high {
@@ -193,6 +201,7 @@ impl SlotDirectory {
             side.push(arena, owner, tag, handle)?;
         }
         arena.free(old.handle);
+
         // Only one place of the directory refers to the branch, and the halves need one each.
         if depth == self.depth {
             self.map = self
@@ -202,6 +211,7 @@ impl SlotDirectory {
                 .collect();
             self.depth += 1;
         }
+
         self.branches[number as usize] = Branch {
             bucket: low,
             depth: depth + 1,
@@ -215,6 +225,7 @@ impl SlotDirectory {
             Some(vacant) => *vacant = branch,
             None => self.branches.push(branch),
         }
+
         // The upper half of the branch's directory range now refers to the sibling.
         let span = 1usize << (self.depth - depth);
         let start = self.at(key.hash) & !(span - 1);
@@ -230,6 +241,7 @@ impl SlotDirectory {
         if depth == 0 {
             return;
         }
+
         let span = 1usize << (self.depth - depth);
         let sibling = self.map[(at & !(span - 1)) ^ span];
         let other = self.branches[sibling as usize];
@@ -238,6 +250,7 @@ impl SlotDirectory {
         if other.depth != depth || together > MERGE_MAX {
             return;
         }
+
         let owner = BucketOwner {
             slot: key.slot,
             branch: number,
@@ -251,6 +264,7 @@ impl SlotDirectory {
         {
             return;
         }
+
         for at in 0..other.bucket.len() {
             let (tag, handle) = other.bucket.entry(arena, at);
             let pushed = merged.push(arena, owner, tag, handle);
@@ -259,6 +273,7 @@ impl SlotDirectory {
         if other.bucket.handle != Handle::NONE {
             arena.free(other.bucket.handle);
         }
+
         self.branches[number as usize] = Branch {
             bucket: merged,
             depth: depth - 1,
@@ -518,6 +533,7 @@ impl Index {
     ) -> Result<(), ArenaFull> {
         self.allocate_tables();
         self.version.advance();
+
         let Self {
             arena,
             tables,
@@ -544,6 +560,7 @@ impl Index {
                 self.directory_bytes = self.directory_bytes + directory.bytes() - before;
             }
         }
+
         self.entries += 1;
         self.occupied[key.slot.index() / 64] |= 1 << (key.slot.index() % 64);
         Ok(())
@@ -557,6 +574,7 @@ impl Index {
             branch: 0,
         };
         bucket.resize(&mut self.arena, owner, bucket.len())?;
+
         let directory = SlotDirectory {
             map: vec![0],
             depth: 0,
@@ -565,6 +583,7 @@ impl Index {
             vacant: Vec::new(),
         };
         self.directory_bytes += directory.bytes();
+
         let number = match self.vacant_directories.pop() {
             Some(number) => {
                 self.directories[number as usize] = directory;
@@ -591,6 +610,7 @@ impl Index {
         let place = self.locate(key, handle);
         self.version.advance();
         self.entries -= 1;
+
         let Self {
             arena,
             tables,
@@ -617,6 +637,7 @@ impl Index {
                 if bucket.len() <= MERGE_MAX / 2 {
                     directory.merge(arena, key);
                 }
+
                 let emptied = directory.entries == 0;
                 if emptied {
                     self.directory_bytes -= directory.bytes();
@@ -627,6 +648,7 @@ impl Index {
                 emptied
             }
         };
+
         if emptied {
             self.occupied[key.slot.index() / 64] &= !(1 << (key.slot.index() % 64));
         }
@@ -727,6 +749,7 @@ impl Index {
             assert_eq!(occupied, self.slot_len(slot) > 0);
             assert_eq!(self.handles(slot).count(), self.slot_len(slot));
             entries += self.slot_len(slot);
+
             let Some(number) = table.directory() else {
                 buckets += usize::from(table.bucket.handle != Handle::NONE);
                 continue;
@@ -737,6 +760,7 @@ impl Index {
                 .iter()
                 .filter(|branch| branch.bucket.handle != Handle::NONE)
                 .count();
+
             for (number, branch) in directory.branches.iter().enumerate() {
                 for (tag, handle) in branch.bucket.entries(&self.arena) {
                     let hash = hash_of(handle);
@@ -749,6 +773,7 @@ impl Index {
                 }
             }
         }
+
         assert_eq!(entries, self.entries);
         assert_eq!(buckets, self.arena.live_count());
         assert_eq!(

@@ -160,6 +160,7 @@ fn scan_directory(
         u64::from(from.prefix) << (64 - from.depth)
     };
     let mut from = Some(from);
+
     loop {
         let branch = &directory.branches[directory.branch(hash) as usize];
         // If the branch was merged since, the scan has not covered its other half below this tag.
@@ -172,6 +173,7 @@ fn scan_directory(
         } else {
             (hash >> (64 - branch.depth)) as u32
         };
+
         let left = wanted - found.len();
         if let Some(tag) = scan_bucket(arena, branch.bucket, branch.depth, tag, left, found) {
             return Some(ScanPosition {
@@ -180,6 +182,7 @@ fn scan_directory(
                 tag,
             });
         }
+
         let next = u64::from(prefix) + 1;
         if branch.depth == 0 || next >> branch.depth != 0 {
             return None;

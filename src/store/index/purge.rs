@@ -81,6 +81,7 @@ impl PurgeTarget {
             now_ms,
             visitor,
         };
+
         match self {
             Self::Prefix(prefix) => step.purge_matching(|key| key.starts_with(prefix), from),
             Self::Pattern(pattern) => {
@@ -127,10 +128,14 @@ impl<S: Fn(LocalSlot) -> bool, R: FnMut(&[u8])> PurgeStep<'_, S, R> {
                 hash: 0,
                 ..next
             };
+
+            // A skipped slot counts as work, so that a step is bounded even if it enters no slot.
             if !(self.visitor.enter_slot)(slot) {
                 examined += 1;
                 continue;
             }
+
+            // A removal reorders a bucket and may merge it, so the handles are copied first.
             let mut handles = std::mem::take(&mut self.db.handle_buffer);
             handles.clear();
             if let Some(hash) = self
@@ -141,6 +146,7 @@ impl<S: Fn(LocalSlot) -> bool, R: FnMut(&[u8])> PurgeStep<'_, S, R> {
             {
                 next = PurgeCursor { slot, hash, ..next };
             }
+
             // A bucket may be empty.
             examined += handles.len().max(1);
             self.db.table.prefetch_keys(&handles);
@@ -176,6 +182,7 @@ impl<S: Fn(LocalSlot) -> bool, R: FnMut(&[u8])> PurgeStep<'_, S, R> {
                 next = link.behind_slot();
                 continue;
             }
+
             next = link.behind();
             if self
                 .db

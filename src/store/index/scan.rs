@@ -121,6 +121,7 @@ impl KeyScanner<'_> {
                 0,
             );
         }
+
         let handles = &mut *self.handles;
         handles.clear();
         let next = match self.table.index.scan(slot, from.position, count, handles) {
@@ -130,6 +131,7 @@ impl KeyScanner<'_> {
                 position: ScanPosition::default(),
             },
         };
+
         self.table.prefetch_keys(handles);
         for &handle in handles.iter() {
             if self.table.is_fresh(handle, now_ms)

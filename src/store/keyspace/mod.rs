@@ -137,6 +137,7 @@ impl Keyspace {
         now_ms: u64,
     ) -> Self {
         assert!(shard_map.shards() <= SHARDS_MAX);
+
         let copy_losses = Arc::default();
         let clock = Arc::default();
         let shards = (0..shard_map.shards())
@@ -155,6 +156,7 @@ impl Keyspace {
                 reusable_unpublished: AtomicI64::new(0),
             })
             .collect();
+
         let keyspace = Self {
             reports: Reports::new(shard_map.shards(), policy),
             shard_maps: std::array::from_fn(|db| shard_map.of_database(db)),
@@ -181,6 +183,7 @@ impl Keyspace {
             open_slot: AtomicU16::new(u16::MAX),
             pending_modified_keys: PendingModifiedKeys::default(),
         };
+
         keyspace.set_limit_bytes(limit_bytes);
         for number in 0..shard_map.hash_shards() {
             keyspace.lock(number).allocate_tables(0);
@@ -441,10 +444,12 @@ impl Keyspace {
         let Some(mut guard) = self.try_lock_for(shard, BACKGROUND_LOCK_WAIT) else {
             return PendingWork::None;
         };
+
         let is_reserved = self.is_reserved(shard);
         let is_active = self.active_expire.load(Ordering::Relaxed)
             && !self.keeps_expired.load(Ordering::Relaxed);
         let expire = may_remove && !is_reserved && is_active;
+
         let mut removals = false;
         let mut housekeeping = false;
         let is_tight = self.ledger.budget().is_nearly_full();
@@ -463,10 +468,12 @@ impl Keyspace {
                     ActiveExpiry::new(db).expire(now_ms, EXPIRED_PER_SLICE) == EXPIRED_PER_SLICE;
                 removals |= ActiveExpiry::new(db).expire_fields(now_ms, FIELDS_PER_SLICE);
             }
+
             housekeeping |= db.fill_leases().forget_slice(now_ms);
             housekeeping |= Evictor::new(db).rebuild(&mut EvictionSlice::default());
         }
         housekeeping |= self.sweep_slice(&mut guard);
+
         // During mass removals, most entries that defragmentation would move are about to be
         // removed.
         let entries = guard.dbs().map(|(_, db)| db.entries()).sum();
@@ -479,9 +486,14 @@ impl Keyspace {
             !in_burst
         };
         housekeeping |= !removals && is_worthwhile && guard.defrag_if_sparse();
+
         self.reports.renew(shard, &mut guard);
+
+        // Eviction locks the shards of its victims, and this shard may be one of them.
         drop(guard);
         removals |= may_remove && self.reclaimer(shard).drain();
+
+        // Housekeeping can free memory, so it is urgent if the cache is nearly full.
         match (removals || housekeeping && is_tight, housekeeping) {
             (true, _) => PendingWork::MemoryPressure,
             (false, true) => PendingWork::Housekeeping,

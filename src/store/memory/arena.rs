@@ -664,6 +664,7 @@ impl Arena {
         if class == MIXED {
             return false;
         }
+
         let live = slab.live as usize;
         // Half of the touched memory is free, so new slabs, which are small, would suffice.
         let sparse = live * 2 < slab.bump as usize;
@@ -671,12 +672,14 @@ impl Arena {
         if !sparse && slab.bump < slab.cells {
             return false;
         }
+
         let free = self.classes.get(class).map_or(0, |class| class.free);
         // `free` includes the free cells of this slab. So the other slabs then have room for all of
         // its entries.
         if free >= slab.cells as usize || (sparse && slab.touched_bytes() > 2 * SLAB_BYTES_MIN) {
             return true;
         }
+
         let holes = larger_classes(class, slab.cell_bytes as usize)
             .filter_map(|class| self.classes.get(class))
             .filter(|class| {
@@ -885,6 +888,7 @@ impl Arena {
         let mut live_bytes = 0;
         let mut touched = 0;
         let mut mixed_cells = vec![0; self.mixed_cells.len()];
+
         for (number, slab) in self
             .slabs
             .iter()
@@ -898,6 +902,7 @@ impl Arena {
                 retired == Some(number) || slab.is_full() == (slab.partial_index == NOT_PARTIAL)
             );
             assert!(slab.data.capacity() <= SLAB_BYTES && slab.bump <= slab.cells);
+
             live += used;
             if slab.is_mixed() {
                 assert_eq!(slab.data.capacity(), size_class(slab.data.len()));
@@ -910,11 +915,13 @@ impl Arena {
             }
             touched += slab.touched_bytes();
         }
+
         assert_eq!(
             (live, live_bytes, touched),
             (self.live_count, self.live_bytes, self.touched_bytes)
         );
         assert_eq!(mixed_cells, self.mixed_cells);
+
         for (number, class) in
             (0..CLASS_COUNT).filter_map(|number| Some((number, self.classes.get(number)?)))
         {
@@ -928,6 +935,7 @@ impl Arena {
                 free += slab.free_cells();
             }
             assert_eq!(free, class.free);
+
             let own = |slab: &&Slab| slab.class as usize == number && !slab.is_mixed();
             let bytes: usize = self
                 .slabs

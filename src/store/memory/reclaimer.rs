@@ -59,6 +59,7 @@ impl<'a> Reclaimer<'a> {
         if shard >= keyspace.shard_map().hash_shards() {
             keyspace.shrink_database(shard, slices_for(wanted_bytes))?;
         }
+
         let wanted = signed(wanted_bytes);
         let goal = keyspace.ledger.budget().goal_before_write(wanted);
         if self
@@ -67,6 +68,7 @@ impl<'a> Reclaimer<'a> {
         {
             return Ok(());
         }
+
         // As in Redis, `noeviction` refuses only the write after the one that passes the limit.
         let wanted = if keyspace.evicts() { wanted } else { 0 };
         let is_admitted = keyspace
@@ -171,10 +173,14 @@ impl<'a> Reclaimer<'a> {
         if excess_bytes() <= 0 {
             return Ok(0);
         }
+
+        // No eviction can make room for more than the limit, so no key is given up for it.
         let limit = keyspace.ledger.budget().limit;
         if signed(wanted_bytes) > limit {
             return Err(OutOfMemory);
         }
+
+        // Compression frees memory without the loss of a key, so it comes before eviction.
         let slices = slices_for(wanted_bytes);
         keyspace.require_compression();
         if keyspace.compression.spares_keys()
@@ -182,6 +188,7 @@ impl<'a> Reclaimer<'a> {
         {
             return Ok(0);
         }
+
         let without_victim = || {
             let has_swept =
                 keyspace.hurry_sweep() && keyspace.sweep_for(shard, slices, &excess_bytes, &lock);
@@ -191,6 +198,7 @@ impl<'a> Reclaimer<'a> {
                 Err(OutOfMemory)
             }
         };
+
         let mut search = VictimSearch::new(keyspace, self.fuller_shard(), signed(wanted_bytes));
         let batch_bytes = (limit / BATCH_DIVISOR).min(SMALL_WRITE_BYTES as i64);
         let mut freed = 0;

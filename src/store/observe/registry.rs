@@ -279,6 +279,7 @@ impl ObserverRegistry {
         };
         taken.invalidate_watched(exists);
         taken.wake_blocked_where(exists);
+
         let empty = table.index.entries() == 0;
         for set in taken
             .dirty_keys
@@ -292,12 +293,18 @@ impl ObserverRegistry {
                 set.mark_replaced()
             }
         }
+
         if let Some(fill_leases) = &mut taken.fill_leases {
             fill_leases.end_all();
         }
+        // A snapshot has saved a part of this slot from the replaced database, and cannot complete
+        // it from another one.
         if let Some(open) = &mut taken.open_slot {
             open.is_broken = true;
         }
+
+        // The log can express a flush, but not the arrival of another database's keys. In that case
+        // the replicas must copy their slots again.
         if let Some(log) = &mut taken.log {
             if empty {
                 log.record_flush(|shard, slot| table.shard_map.slot_at(shard, slot));
@@ -305,9 +312,12 @@ impl ObserverRegistry {
                 log.drop_changesets();
             }
         }
+        // A journal must name every key that has changed since its checkpoints, and the replacement
+        // names none.
         if let Some(journals) = &mut taken.journals {
             **journals = Journals::new(table.shard_map.slots_per_shard());
         }
+
         taken.hidden_entries = 0;
         taken.hidden_with_ttl = 0;
         for (&slot, with_ttl) in &mut taken.hidden {
@@ -319,6 +329,7 @@ impl ObserverRegistry {
             taken.hidden_entries += table.index.slot_len(slot);
             taken.hidden_with_ttl += *with_ttl;
         }
+
         self.active = Some(taken);
         self.release_if_idle();
     }
@@ -554,6 +565,7 @@ impl ObserverRegistry {
             return;
         };
         assert!(!observers.is_idle(), "idle observers are dropped");
+
         let names = observers
             .watched
             .keys()
@@ -567,6 +579,7 @@ impl ObserverRegistry {
             .map(|key| OBSERVED_KEY_BYTES + key.len())
             .sum::<usize>();
         assert_eq!(observers.observed_bytes, names + flags);
+
         let hidden = |slot| observers.hidden.contains_key(&slot);
         let replica_slots = observers
             .slot_flags
@@ -580,6 +593,7 @@ impl ObserverRegistry {
             let set = usize::from(flags & DIRTY_KEY_SET).checked_sub(1);
             assert!(set.is_none_or(|set| observers.dirty_keys[set].is_some()));
         }
+
         let entries = observers
             .hidden
             .keys()

@@ -144,6 +144,8 @@ impl ChangesetReader {
     ) -> bool {
         let mut has_room = true;
         while has_room {
+            // An expanded entry stands for a change that the position has passed, so all its
+            // records go before the next change.
             if let Some((slot, entry, sent)) = self.expanded.take() {
                 if let Some(selected) = select(slot) {
                     self.record.clear();
@@ -188,9 +190,11 @@ impl ChangesetReader {
                     }
                 }
             }
+
             self.segment += usize::from(next.is_none());
             self.offset = next.unwrap_or(0);
         }
+
         self.expanded.is_none() && self.segment == self.changeset.segments.len()
     }
 

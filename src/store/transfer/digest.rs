@@ -73,6 +73,7 @@ impl EntryDigest {
             attributes,
             ..
         } = table.metadata(handle);
+
         let (length, is_short) = match value {
             ValueRef::Str(bytes) => (bytes.len(), true),
             ValueRef::List(list) => (list.len(), list.len() <= ELEMENTS_MAX),
@@ -82,7 +83,8 @@ impl EntryDigest {
             ValueRef::Stream(stream) => (stream.entries().length() as usize, false),
         };
         let short_bytes = is_short.then(|| content_bytes(value, now_ms));
-        // Each further step would expand a compressed string again.
+        // A compressed string would be expanded again in each further step, so strings have a bound
+        // of their own.
         let bytes_max = match value {
             ValueRef::Str(_) => STRING_BYTES_MAX,
             _ => CONTENT_BYTES_MAX,
@@ -108,6 +110,7 @@ impl EntryDigest {
             content ^ u64::from(expires_at_ms.is_some()),
             &key[..key.len().min(INLINE_KEY_MAX)],
         );
+
         let digest = if has_content {
             Self::Whole(digest)
         } else {
@@ -182,6 +185,7 @@ impl SlotChecksum {
             }
             return;
         }
+
         let Some(from) = self.next else { return };
         let mut handles = Vec::new();
         self.next = table

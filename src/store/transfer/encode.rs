@@ -60,6 +60,7 @@ impl EntryEncoder<'_> {
             for &handle in &handles {
                 bytes += self.export_entry(slot, handle, now_ms, out);
             }
+
             entries += handles.len();
             match next {
                 Some(position) if entries < ENTRIES_PER_STEP && bytes < BYTES_PER_STEP => {
@@ -200,6 +201,7 @@ impl EntryEncoder<'_> {
             .table
             .peek(key)
             .and_then(|handle| self.entry_meta(handle, now_ms));
+
         let mut part = Vec::new();
         let is_first = from.is_none();
         let encode = |value: &mut Value| {
@@ -216,6 +218,7 @@ impl EntryEncoder<'_> {
             self.export_key(key, now_ms, out);
             return None;
         };
+
         let body = BodyKind::PartOf {
             is_first,
             is_last: next.is_none(),
@@ -292,10 +295,12 @@ impl EntryEncoder<'_> {
         if changed < least {
             return Some((PartSize::default(), changed));
         }
+
         let mut changes = Vec::new();
         self.with_object(key, now_ms, |value| {
             rdb::encode_delta(value, tracker, &mut changes)
         })?;
+
         let handle = self.table.peek_unexpired(key, now_ms)?;
         let meta = self.entry_meta(handle, now_ms)?;
         let meta = EntryMeta {
@@ -304,6 +309,7 @@ impl EntryEncoder<'_> {
         };
         let bytes = changes.len();
         out.push_shared(elements_of(key, meta, changes));
+
         // Encoding may have ended the tracking.
         let left = self.changed_elements(key, tracker, now_ms)?;
         Some((

@@ -109,6 +109,7 @@ impl SlotExport {
             unscanned,
             ..Self::default()
         };
+
         let max_bytes = DIRTY_KEYS_MAX_BYTES.max(keyspace.backlog_bytes_max() / 2);
         for shard in 0..keyspace.shards() {
             let own = slots
@@ -118,6 +119,7 @@ impl SlotExport {
             if local_slots.clone().next().is_none() {
                 continue;
             }
+
             let slot_count = shard_map.of_shard(shard).slots_per_shard();
             let set = keyspace
                 .lock(shard)
@@ -130,6 +132,7 @@ impl SlotExport {
             };
             export.dirty_keys.push((shard, set));
         }
+
         // Keys that are created from now on are dirty.
         export.unscanned.retain(|&slot| keyspace.slot_len(slot) > 0);
         Some(export)
@@ -174,6 +177,7 @@ impl SlotExport {
                 number
             }
         };
+
         self.queue_large_keys(out, false);
         let set = self
             .dirty_keys
@@ -183,6 +187,7 @@ impl SlotExport {
         if let Some(set) = set {
             self.export_dirty_keys(keyspace, number, set, DEFERRED_CHANGES_MAX, now_ms, out);
         }
+
         self.delta_step(keyspace, now_ms, out);
         self.is_scanning()
     }
@@ -203,17 +208,20 @@ impl SlotExport {
             Some(begun) => begun,
             None => self.large_keys.pop_front()?,
         };
+
         let key = keyspace.map_of(self.database).key(&name);
         let mut shard = keyspace.lock(key.shard);
         let Some(db) = shard.existing_db_mut(MIGRATION_DB) else {
             return Some(key.shard);
         };
+
         let is_lost = match self.tracked.get(&name) {
             // Changes go before the next part. For a list, they also bring the next chunks.
             Some(&tracker) => db
                 .encoder()
                 .export_delta(&key, tracker, 1, now_ms, out)
                 .is_none(),
+            // Parts were sent, but without a tracker the changes of their elements are unknown.
             None if from.is_some() => true,
             None => {
                 if let Some(tracker) = db.encoder().track_changes(&key, now_ms) {
@@ -222,6 +230,7 @@ impl SlotExport {
                 false
             }
         };
+
         if is_lost {
             self.tracked.remove(&name);
             self.restarted_bytes += db.table.object_bytes(&key, now_ms) as u64;
@@ -236,9 +245,12 @@ impl SlotExport {
                 from: Some(from),
                 has_changed,
             });
+
+            // This needs the tracker, so it comes before the tracking may end below.
             if self.partial_send.is_none() {
                 self.keep_dirty_if_incomplete(db, &key, now_ms);
             }
+
             let tracked_max = if has_changed {
                 TRACKED_CHANGING_MAX
             } else {
@@ -251,6 +263,7 @@ impl SlotExport {
                 db.encoder().stop_tracking(&key, tracker);
             }
         }
+
         Some(key.shard)
     }
 
@@ -357,6 +370,7 @@ impl SlotExport {
         if changes.flushed || changes.overflowed {
             self.stop_tracking(db, |key| key.shard == number);
             self.abandon_partial_send(db, |partial| shard_map.key(partial).shard == number, now_ms);
+
             let slots = db
                 .observers
                 .dirty_keys_slots(set)
@@ -369,6 +383,7 @@ impl SlotExport {
             }
             self.overflows += u64::from(changes.overflowed);
         }
+
         let mut keys = 0;
         let mut elements = PartSize::default();
         for name in &changes.keys {
@@ -383,6 +398,7 @@ impl SlotExport {
                 Some(&tracker) => db.encoder().export_delta(&key, tracker, 0, now_ms, out),
                 None => None,
             };
+
             match delta {
                 Some((taken, left)) => {
                     elements = elements.plus(taken);
@@ -403,6 +419,7 @@ impl SlotExport {
                 }
             }
         }
+
         self.queue_large_keys(out, true);
         // The caller takes 0 for the end of all changes, and a flush alone has no keys.
         (keys + elements.elements).max(1)
@@ -443,10 +460,12 @@ impl SlotExport {
             .iter()
             .position(|(shard, _)| *shard == number)?;
         let (_, set) = self.dirty_keys[at];
+
         let mut shard = keyspace.lock(number);
         if keyspace.is_reserved(number) || shard.seal_cost() == SealCost::High {
             return None;
         }
+
         let db = shard.db(MIGRATION_DB);
         for _ in 0..LAST_STEPS_MAX {
             // Large collections are sent in parts, and until then their changes are recorded.
@@ -458,15 +477,20 @@ impl SlotExport {
         if self.is_scanning() || db.observers.dirty_keys_len(set) > 0 {
             return None;
         }
+
         let slots: Vec<LocalSlot> = db.observers.dirty_keys_slots(set).collect();
         self.stop_tracking(db, |key| key.shard == number);
         db.observers_mut().close_dirty_keys(set);
         self.dirty_keys.remove(at);
         self.next_shard = 0;
+
         // The copy has all changes until now, so they must not be in the same changeset as the next
         // ones.
         while shard.seal().is_some_and(|changeset| !changeset.ends_batch) {}
         let first = shard.log_slots(&slots);
+
+        // Only the changes of logged slots are recorded, so the deferred strings follow
+        // `log_slots`.
         let deferred = self
             .deferred
             .iter()

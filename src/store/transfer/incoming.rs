@@ -325,6 +325,7 @@ impl IncomingSlots {
         let (record, length) = Record::decode(records)?;
         // The parts of an entry are consecutive, so any other record ends an unfinished one.
         let unfinished = self.partial_entry.take();
+
         match record {
             Record::Entry {
                 meta, key, value, ..
@@ -353,7 +354,9 @@ impl IncomingSlots {
                 {
                     self.partial_collection = None;
                 }
+
                 self.check_hidden(keyspace, slot)?;
+                // A purge is bounded, so a large slot takes several calls with the same record.
                 Ok(if keyspace.purge_slot(slot, PURGED_PER_STEP) {
                     length
                 } else {
@@ -374,6 +377,7 @@ impl IncomingSlots {
                     keyspace.shard_map().shard_of(slot),
                     key_bytes.saturating_add(value_bytes),
                 )?;
+
                 let entry = PartialEntry::new(
                     self.localized(meta),
                     attributes,
@@ -509,6 +513,7 @@ impl IncomingSlots {
             self.partial_entry = Some(entry);
             return Ok(());
         }
+
         let PartialEntry {
             meta,
             attributes,
@@ -521,15 +526,18 @@ impl IncomingSlots {
         if key.slot != slot {
             return Err(ApplyError::OutOfSequence);
         }
+
         if !meta.body.is_whole() {
             return self.append_elements(keyspace, &key, meta, &value, now_ms);
         }
+
         self.discard_parts(&key);
         self.make_room(
             keyspace,
             key.shard,
             key.bytes.len() + value.len() + ENTRY_OVERHEAD_BYTES,
         )?;
+
         // Decoding a million members takes a third of a second, so it happens outside the lock.
         let dictionary = self.dictionary.clone();
         let value = match meta.body {
@@ -542,6 +550,7 @@ impl IncomingSlots {
             attributes: attributes.as_attributes(),
             value,
         };
+
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
         self.hidden_key(shard.db(MIGRATION_DB), &key)?
@@ -564,6 +573,7 @@ impl IncomingSlots {
         let BodyKind::PartOf { is_first, is_last } = meta.body else {
             return self.apply_delta(keyspace, key, meta, part, now_ms);
         };
+
         let earlier = self
             .partial_collection
             .take()
@@ -571,15 +581,18 @@ impl IncomingSlots {
         if earlier.is_none() && !is_first {
             return Err(ApplyError::OutOfSequence);
         }
+
         let earlier = earlier.map(|partial| partial.value);
         let value = rdb::append_part(earlier, part, &Thresholds::default(), self.clock_offset_ms);
         let value = value.ok_or(RecordError::Unknown)?;
+
         // Memory of an incomplete collection is counted nowhere else.
         self.make_room(
             keyspace,
             key.shard,
             key.bytes.len() + value.heap_bytes() + ENTRY_OVERHEAD_BYTES,
         )?;
+
         if !is_last {
             self.partial_collection = Some(PartialCollection {
                 key: key.bytes.into(),
@@ -587,6 +600,7 @@ impl IncomingSlots {
             });
             return Ok(());
         }
+
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
         self.hidden_key(shard.db(MIGRATION_DB), key)?
@@ -627,6 +641,7 @@ impl IncomingSlots {
                 .apply(value, incoming.clock_offset_ms)
                 .map_err(|_| RecordError::Unknown)
         };
+
         if let Some(mut partial) = self
             .partial_collection
             .take_if(|partial| *partial.key == *key.bytes)
@@ -637,6 +652,7 @@ impl IncomingSlots {
             self.partial_collection = Some(partial);
             return Ok(());
         }
+
         self.make_room(keyspace, key.shard, room)?;
         let mut shard = keyspace.lock(key.shard);
         let taken = self.hidden_key(shard.db(MIGRATION_DB), key)?.take_value();
@@ -646,6 +662,7 @@ impl IncomingSlots {
             Some(mut value) => apply(self, &mut value)?.then_some(value),
             None => None,
         };
+
         // A copy that does not match its changes is removed, until the source has sent the whole
         // key.
         let is_lost = value.is_none();
@@ -675,6 +692,7 @@ impl IncomingSlots {
         let mut plain_bytes = 0;
         let mut shard = None;
         let is_long = self.is_long_step(records);
+
         while run.len() < RECORDS_PER_STEP
             && wanted.max(plain_bytes) < BYTES_PER_STEP
             && done < records.len()
@@ -691,14 +709,17 @@ impl IncomingSlots {
             let Some((key, change)) = self.decode_change(record, dictionary)? else {
                 break;
             };
+
             let key = self.key(keyspace, key);
             if *shard.get_or_insert(key.shard) != key.shard {
                 break;
             }
             self.check_incoming(key.slot)?;
+
             if matches!(change, IncomingChange::Entry(..) | IncomingChange::Absent) {
                 self.discard_parts(&key);
             }
+
             wanted += match record {
                 Record::Entry {
                     attributes, value, ..
@@ -713,9 +734,11 @@ impl IncomingSlots {
             {
                 plain_bytes += value.head.plain_bytes;
             }
+
             run.push((key, change));
             done += length;
         }
+
         Ok(Batch {
             changes: run,
             encoded_bytes: done,
@@ -733,10 +756,12 @@ impl IncomingSlots {
         let Some(shard) = batch.changes.first().map(|(key, _)| key.shard) else {
             return Ok(0);
         };
+
         // Removals are the way out for a node that is over its limit, so they are never refused.
         if batch.wanted_bytes > 0 {
             self.make_room(keyspace, shard, batch.wanted_bytes)?;
         }
+
         let mut guard = keyspace.lock(shard);
         let db = guard.db(MIGRATION_DB);
         for (key, change) in batch.changes {
@@ -757,10 +782,12 @@ impl IncomingSlots {
                     Ok(true)
                 }
             }?;
+
             if !is_applied {
                 self.note_lost(db, &key);
             }
         }
+
         self.release(guard);
         Ok(batch.encoded_bytes)
     }
@@ -884,16 +911,19 @@ impl HiddenKey<'_> {
             }
             return Ok(());
         };
+
         let metadata = Metadata {
             expires_at_ms: meta.expires_at_ms,
             raw: meta.raw,
             attributes,
         };
+
         // Most entries are replaced in their cell, so the next look-up need not search the index.
         let key = &Key {
             probable_entry: found.map_or(key.probable_entry, |found| db.handle(found)),
             ..*key
         };
+
         let stats = AccessStats {
             queue: meta.queue,
             frequency: meta.frequency,

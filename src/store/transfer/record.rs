@@ -303,6 +303,7 @@ impl<'a> Record<'a> {
         if head >> KIND_BITS != VERSION {
             return Err(RecordError::UnsupportedVersion);
         }
+
         let record = match head & ((1 << KIND_BITS) - 1) {
             ENTRY => {
                 let (meta, attributes) = EntryMeta::decode(&mut input)?;
@@ -378,6 +379,7 @@ impl<'a> Record<'a> {
             },
             _ => return Err(RecordError::Unknown),
         };
+
         Ok((record, bytes.len() - input.rest.len()))
     }
 }
@@ -419,6 +421,7 @@ impl EntryMeta {
         };
         let queue = (queue as u8) << QUEUE_SHIFT;
         let frequency = self.frequency.min(FREQUENCY_MAX) << FREQUENCY_SHIFT;
+
         out.extend_from_slice(&[
             u8::from(self.raw) | expiry | queue | frequency | has_attributes,
             self.body.number(),
@@ -444,6 +447,7 @@ impl EntryMeta {
         if flags & !FLAGS != 0 {
             return Err(RecordError::Unknown);
         }
+
         let accessed_ms = input.eight_bytes()?;
         let expires_at_ms = if flags & HAS_EXPIRY != 0 {
             Some(input.varint()?)
@@ -455,6 +459,7 @@ impl EntryMeta {
             attributes = Attributes::parse(input.bytes(ATTRIBUTES_BYTES_MAX)?)
                 .ok_or(RecordError::Unknown)?;
         }
+
         let frequency = flags >> FREQUENCY_SHIFT & 0b11;
         Ok((
             Self {

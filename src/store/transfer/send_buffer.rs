@@ -189,6 +189,7 @@ impl SharedEntry {
         let attributes = self.attributes.as_attributes();
         let total = self.bytes();
         let value_bytes = total - self.key_bytes;
+
         if total <= PART_BYTES {
             let (key, head) = start.split_at(self.key_bytes);
             meta.begin_entry(attributes, key, value_bytes, out);

@@ -57,6 +57,7 @@ impl ShardGuard<'_> {
         else {
             return;
         };
+
         db.begin_journals();
         let observers = db.observers.activate();
         let (Some(log), Some(journals)) = (&mut observers.log, &mut observers.journals) else {

@@ -55,6 +55,7 @@ pub fn of_whole_value(value: ValueRef<'_>, seed: u64) -> u64 {
                     sum = chain(chain(sum, field), value);
                 }
             }
+
             for (name, group) in stream.groups() {
                 sum = of_bytes(seed, of_bytes(seed, sum, name), &group.last_id().to_bytes());
                 // Redis does not log every change of a delivery count, so those do not count.
@@ -197,6 +198,7 @@ impl StepwiseDigest {
                         self.next_id = id;
                         return self.next < self.length;
                     }
+
                     self.next += 1;
                     let context = of_bytes(self.seed, 0, &id.to_bytes());
                     while let Some((field, value)) = entries.pair() {

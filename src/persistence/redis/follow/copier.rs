@@ -290,6 +290,7 @@ impl<T: ImportTarget> Copier<T> {
                 return None;
             }
         }
+
         let mut commands: Vec<OwnedArgs> = commands
             .iter()
             .map(|(_, command)| command.clone())
@@ -322,10 +323,12 @@ impl<T: ImportTarget> Copier<T> {
         if !self.is_only_source && commands.iter().any(is_migration) {
             bail!("the source moves slots between its primaries");
         }
+
         if let Some(request) = self.replay_request(&commands) {
             self.queue.push(request);
             return Ok(());
         }
+
         match <[_; 1]>::try_from(commands) {
             Ok([(db, command)]) => self.add_special(db, &command, source),
             Err(commands) => {
@@ -354,8 +357,10 @@ impl<T: ImportTarget> Copier<T> {
             commands: vec![command.clone()],
             is_repeatable: false,
         };
+        // With several sources, a flush or a swap would also hit the keys of the others.
         let may_repeat =
             self.is_only_source && (self.joins_databases() || !is_among(&["swapdb"], args));
+
         match effect_of(args) {
             Effect::Keys(_) | Effect::Unknown
                 if self.target_db(db).is_none() && destination_db(args).is_none() =>

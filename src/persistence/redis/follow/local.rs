@@ -43,6 +43,7 @@ pub(crate) fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
             ),
             false => Endpoint::Tcp(link.host.clone(), link.port),
         };
+
         let user = config.masteruser.clone();
         let password =
             Some(config.masterauth.expose().to_owned()).filter(|password| !password.is_empty());
@@ -53,6 +54,7 @@ pub(crate) fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
             timeout: STEP_TIMEOUT,
         })
     };
+
     let endpoint = format!("{}:{}", link.host, link.port);
     let report = |line: &str| tracing::info!("replication of {endpoint}: {line}");
     let options = FollowOptions {
@@ -61,6 +63,7 @@ pub(crate) fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
         attempts: u64::MAX,
         report: &report,
     };
+
     let client = ImportClient::new(Arc::clone(hub));
     client.set_import_source();
     let target = LocalTarget {
@@ -70,6 +73,7 @@ pub(crate) fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
         is_loading: false,
     };
     let mut copier = Copier::new(target, None, true);
+
     match follow(&options, &mut copier, &link.progress, &hub.clock) {
         Err(reason) if !link.progress.is_cancelled.load(Ordering::Acquire) => {
             tracing::error!("replication of {endpoint} has stopped: {reason:#}");
@@ -77,6 +81,7 @@ pub(crate) fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
         }
         _ => report("ended"),
     }
+
     if copier.skipped().total() > 0 {
         tracing::warn!(
             "replication of {endpoint} has skipped keys: {}",

@@ -93,6 +93,7 @@ impl<'a> ReplicationLink<'a> {
             (&known.id, known.offset.saturating_add(1).to_string())
         });
         self.connection.send_command(&["PSYNC", id, &offset])?;
+
         let line = self.line()?;
         match (&line.split(' ').collect::<Vec<_>>()[..], known.cloned()) {
             (["+FULLRESYNC", id, offset, ..], _) => {

@@ -90,6 +90,7 @@ pub fn follow<T: ImportTarget>(
         outdated_ms: 0,
         doublings: 0,
     };
+
     let is_cancelled = || progress.is_cancelled.load(Ordering::Acquire);
     let mut last_reason = String::new();
     loop {
@@ -103,17 +104,20 @@ pub fn follow<T: ImportTarget>(
                 reason.context("a new snapshot is needed")
             }
         };
+
         follower.note_failure(&reason);
         follower.failed_attempts += 1;
         if is_cancelled() || follower.failed_attempts >= options.attempts {
             return Err(reason);
         }
+
         let reason = format!("{reason:#}");
         // A source that stays away is reported once, not at each attempt.
         if reason != last_reason || follower.failed_attempts == 1 {
             (options.report)(&format!("{reason}; trying again"));
         }
         last_reason = reason;
+
         for _ in (0..steps).take_while(|_| !is_cancelled()) {
             thread::sleep(RECONNECT_STEP);
         }
@@ -210,12 +214,14 @@ impl<T: ImportTarget> Follower<'_, T> {
             self.progress.keys.fetch_add(keys, Ordering::Relaxed);
             Ok(())
         });
+
         copied.map_err(Failure::Link)?.map_err(Failure::Final)?;
         if !has_begun {
             self.copier
                 .begin_snapshot(std::mem::take(&mut self.is_first_snapshot))
                 .map_err(Failure::Final)?;
         }
+
         self.copier.check_evictions().map_err(Failure::Final)?;
         self.copier.target().end_snapshot();
         Ok(stream_db)
@@ -235,6 +241,7 @@ impl<T: ImportTarget> Follower<'_, T> {
                 link.acknowledge(offset).map_err(Failure::Link)?;
                 ack_due_ms = now_ms + ACK_MS;
             }
+
             if self
                 .progress
                 .last_offset
@@ -243,10 +250,12 @@ impl<T: ImportTarget> Follower<'_, T> {
             {
                 return Ok(());
             }
+
             let read = link
                 .poll(&mut buffer)
                 .map_err(|error| Failure::Link(error.into()))?;
             stream.extend(&buffer[..read]);
+
             while let Some(message) = stream.next_message().map_err(Failure::Final)? {
                 match message {
                     StreamMessage::AckRequest => ack_due_ms = 0,
@@ -259,6 +268,9 @@ impl<T: ImportTarget> Follower<'_, T> {
                     }
                 }
             }
+
+            // The next round acknowledges the stream's position, and a new connection continues
+            // from there. So the target must have all commands up to it first.
             self.copier
                 .flush(&mut self.keys)
                 .map_err(|reason| self.lost_change(reason))?;

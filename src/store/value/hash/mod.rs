@@ -111,12 +111,14 @@ impl Hash {
         if matches!(expiry, FieldExpiryUpdate::At(_)) {
             self.make_with_ttl();
         }
+
         let read = self.as_ref();
         let found = read.find_packed(name);
         let width = read.width();
         let (Self::Packed(buf) | Self::WithTtl(buf)) = &*self else {
             return false;
         };
+
         let fits = buf.has_room(name.len() + value.len())
             && (found.is_some()
                 || buf.as_pack().len() / width < thresholds.hash_max_listpack_entries);
@@ -124,6 +126,7 @@ impl Hash {
             self.make_table();
             return self.set(name, value, expiry, thresholds, now_ms);
         }
+
         match (self, found) {
             (Self::Packed(buf), Some(PackedField { value_at, .. })) => {
                 buf.replace(value_at, value);
@@ -135,10 +138,14 @@ impl Hash {
                 true
             }
             (Self::WithTtl(buf), Some(place)) => {
+                // Readers do not see an expired field, so it counts as new and has no TTL to keep.
                 let is_new = place
                     .expires_at_ms
                     .is_some_and(|expires_at_ms| expires_at_ms <= now_ms);
                 let expires_at_ms = expiry.resolve(if is_new { None } else { place.expires_at_ms });
+
+                // The triples are sorted by expiration time, so a field with another time must
+                // move.
                 if expires_at_ms == place.expires_at_ms {
                     buf.replace(place.value_at, value);
                 } else {
@@ -429,6 +436,7 @@ fn insert_with_ttl(buf: &mut PackBuf, name: &[u8], value: &[u8], expires_at_ms: 
         }
         at
     });
+
     let mut text = IntegerText::new();
     let expiry = text.format_u64(expires_at_ms.unwrap_or(0));
     match later {
@@ -600,6 +608,7 @@ impl<'a> HashRef<'a> {
             }
             return;
         }
+
         // Selection sampling: each remaining field is chosen with probability `wanted / left`.
         let mut left = len as u64;
         let mut wanted = count as u64;
@@ -704,10 +713,12 @@ fn is_valid(bytes: &[u8], with_ttl: bool) -> bool {
     } else {
         HashRef::Packed(pack)
     };
+
     let elements = pack.iter().count();
     if elements == 0 || !elements.is_multiple_of(hash.width()) {
         return false;
     }
+
     let mut names = HashSet::new();
     let mut last_ms = 0;
     let mut valid = true;
@@ -716,6 +727,7 @@ fn is_valid(bytes: &[u8], with_ttl: bool) -> bool {
         valid &= names.insert(name.to_vec()) && order_ms >= last_ms;
         last_ms = order_ms;
     });
+
     let mut expiry = pack.iter().skip(TRIPLE - 1).step_by(TRIPLE);
     valid
         && (!with_ttl

@@ -350,6 +350,7 @@ impl<T> TableDirectory<T> {
         let depth = bucket.depth;
         let before = bucket.heap_bytes();
         let items = std::mem::take(&mut bucket.items);
+
         if u32::from(depth) == self.depth {
             let numbers = if self.directory.is_empty() {
                 &[0][..]
@@ -362,6 +363,7 @@ impl<T> TableDirectory<T> {
             self.depth += 1;
             self.deepest_buckets = 0;
         }
+
         let bit = |hash: u64| hash << depth >> (u64::BITS - 1);
         let highs = items.iter().filter(|item| bit(hasher(item)) == 1).count();
         let mut low = TableBucket::with_room(prefix << 1, depth + 1, items.len() - highs);
@@ -375,6 +377,7 @@ impl<T> TableDirectory<T> {
                 low.push(hash, item, hasher)
             };
         }
+
         self.bucket_bytes = self.bucket_bytes + low.heap_bytes() - before;
         self.deepest_buckets += usize::from(u32::from(depth) + 1 == self.depth);
         if let Some(bucket) = self.bucket_mut(number) {
@@ -399,6 +402,7 @@ impl<T> TableDirectory<T> {
         if !self.bucket(neighbour).is_some_and(fits) {
             return;
         }
+
         let Some(other) = self.take_bucket(neighbour) else {
             return;
         };
@@ -408,6 +412,7 @@ impl<T> TableDirectory<T> {
         } else {
             number
         };
+
         let is_deepest = u32::from(depth) == self.depth;
         let Some(bucket) = self.bucket_mut(number) else {
             return;
@@ -420,6 +425,7 @@ impl<T> TableDirectory<T> {
         bucket.depth = depth - 1;
         self.bucket_bytes += added;
         self.redirect(prefix >> 1, depth - 1, number as u32);
+
         self.deepest_buckets -= usize::from(is_deepest);
         while self.deepest_buckets == 0 && self.depth > 0 {
             self.halve_directory();
@@ -472,6 +478,7 @@ impl<T> TableDirectory<T> {
             self.bucket_bytes
         );
         assert_eq!(self.overhead_bytes, self.measure_overhead());
+
         assert_eq!(
             buckets
                 .iter()
@@ -483,6 +490,7 @@ impl<T> TableDirectory<T> {
             self.directory.len(),
             if self.depth == 0 { 0 } else { 1 << self.depth }
         );
+
         for (number, bucket) in buckets.iter().enumerate() {
             bucket.validate(&hasher);
             assert!(

@@ -149,6 +149,7 @@ impl<T> ElementTable<T> {
             }
             return Some(item);
         };
+
         let item = directory.remove(hash, eq, hasher);
         if directory.len() == 0 {
             self.clear();
@@ -205,6 +206,7 @@ impl<T> ElementTable<T> {
             .as_deref()
             .map_or(&[][..], TableDirectory::overflow);
         let place = |item: &T| hasher(item) >> (u64::BITS - CURSOR_BITS);
+
         let mut at = cursor;
         let mut left = count.max(1);
         while at < SPACE && left > 0 {
@@ -214,6 +216,7 @@ impl<T> ElementTable<T> {
             let width = SPACE >> bucket.depth;
             let start = u64::from(bucket.prefix) * width;
             let end = start + width;
+
             if at == start && overflow.is_empty() && bucket.items.len() <= left {
                 for item in &bucket.items {
                     emit(item);
@@ -222,16 +225,20 @@ impl<T> ElementTable<T> {
                 at = end;
                 continue;
             }
+
             let items = || bucket.items.iter().chain(overflow);
             let mut places: Vec<u64> = items()
                 .map(place)
                 .filter(|place| (at..end).contains(place))
                 .collect();
+            // A cursor cannot separate elements with the same place, so the step ends behind all
+            // that share the place of the last wanted one.
             let stop = if places.len() > left {
                 *places.select_nth_unstable(left - 1).1 + 1
             } else {
                 end
             };
+
             for item in items().filter(|item| (at..stop).contains(&place(item))) {
                 emit(item);
             }

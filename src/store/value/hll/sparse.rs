@@ -135,6 +135,7 @@ pub fn raise(
     if value > VALUE_MAX {
         return Ok(RaiseOutcome::NeedsDense);
     }
+
     let mut at = HEADER_BYTES;
     let mut before = HEADER_BYTES;
     let mut first = 0;
@@ -150,6 +151,7 @@ pub fn raise(
     if at + taken > bytes.len() {
         return Err(CorruptHll);
     }
+
     let left = index - first;
     let right = first + run.length() - 1 - index;
     let mut runs = RunBytes::default();
@@ -166,10 +168,12 @@ pub fn raise(
             runs.push_zeros(right);
         }
     }
+
     if runs.len > taken && bytes.len() + runs.len - taken > bytes_max {
         return Ok(RaiseOutcome::NeedsDense);
     }
     bytes.splice(at..at + taken, runs.bytes.into_iter().take(runs.len));
+    // The preceding run may have the new value, so the merge starts there.
     merge_equal_runs(bytes, before);
     Ok(RaiseOutcome::Changed)
 }

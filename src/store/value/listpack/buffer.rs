@@ -95,6 +95,7 @@ impl<'a> Encoded<'a> {
                 5
             }
         };
+
         let (back, back_len) = encode_back_len(front_len + len);
         Self {
             front,
@@ -112,6 +113,7 @@ impl<'a> Encoded<'a> {
             front[1..=width].copy_from_slice(&value.to_le_bytes()[..width]);
             1 + width
         };
+
         let front_len = match value {
             0..=127 => {
                 front[0] = value as u8;
@@ -127,6 +129,7 @@ impl<'a> Encoded<'a> {
             -0x8000_0000..=0x7FFF_FFFF => wide(0xF3, 4),
             _ => wide(0xF4, 8),
         };
+
         let (back, back_len) = encode_back_len(front_len);
         Self {
             front,
@@ -547,6 +550,7 @@ impl PackBuf {
         let len = self.bytes_len();
         let tail = len.checked_sub(at + removed)?;
         let head_is_shorter = at < tail;
+
         if added <= removed {
             let less = removed - added;
             if head_is_shorter {
@@ -569,6 +573,7 @@ impl PackBuf {
             {
                 self.open_gap_behind(at + removed, more);
             } else if start + room_behind >= more {
+                // The free space suffices, but it is on the wrong side or divided between both.
                 self.shift(head_is_shorter && Self::keeps_room_in_front(at, len));
                 return self.open_gap(at, removed, added);
             } else {
@@ -579,6 +584,7 @@ impl PackBuf {
                 return self.open_gap(at, removed, added);
             }
         }
+
         let from = self.start as usize + at;
         self.bytes.get_mut(from..from + added)
     }

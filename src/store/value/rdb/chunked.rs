@@ -69,6 +69,7 @@ pub fn encode_part(
         };
         return stream_delta::encode(stream, from, BOUNDS, out).map(PartStart::Stream);
     }
+
     if let Value::List(list) = value {
         let left = if let Some(PartStart::Chunks(left)) = from {
             left
@@ -81,6 +82,7 @@ pub fn encode_part(
         }
         return Some(PartStart::Chunks(left - 1));
     }
+
     if let ValueRef::SortedSet(set) = value.as_ref() {
         return encode_members(set, from, out);
     }
@@ -98,6 +100,8 @@ pub(super) fn encode_elements(
     from: u64,
     out: &mut Vec<u8>,
 ) -> Option<u64> {
+    // The number of elements precedes them, but is known only after the scan. So they are collected
+    // outside of `out`.
     let mut head = Vec::new();
     let mut body = Vec::new();
     let (count, next) = match value.as_ref() {
@@ -124,6 +128,7 @@ pub(super) fn encode_elements(
             return None;
         }
     };
+
     if count == 0 {
         return next;
     }
@@ -144,6 +149,7 @@ pub(super) fn encode_members(
     } else {
         0
     };
+
     let mut members = set.range(rank, PART_ELEMENTS, false);
     let mut body = Vec::new();
     let mut count = 0;
@@ -157,6 +163,7 @@ pub(super) fn encode_members(
         last = Some((score, member));
         count += 1;
     }
+
     let (score, member) = last?;
     out.push(kind::ZSET_2);
     put_length(out, count);
@@ -176,6 +183,7 @@ fn encode_fields(
     // At time 0 no field has expired.
     let fields = hash.len(0);
     let layout = FieldLayout::of(hash, dialect);
+
     loop {
         at = hash.scan_fields(
             at,

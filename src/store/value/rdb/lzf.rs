@@ -37,6 +37,7 @@ fn compress_block(block: &[u8], positions: &mut Vec<u16>, out: &mut Vec<u8>) {
     positions.clear();
     positions.resize(2 * block.len().min(DISTANCE_MAX).next_power_of_two(), 0);
     let shift = u32::BITS - positions.len().ilog2();
+
     let mut done = 0;
     let mut at = 0;
     while let Some(word) = word_at(block, at) {
@@ -47,12 +48,14 @@ fn compress_block(block: &[u8], positions: &mut Vec<u16>, out: &mut Vec<u8>) {
             at += 1 + (at - done) / MISSES_PER_STEP;
             continue;
         }
+
         let pairs = block[at..].iter().zip(&block[earlier..]).take(MATCH_MAX);
         let length = MATCH_MIN
             + pairs
                 .skip(MATCH_MIN)
                 .take_while(|(own, other)| own == other)
                 .count();
+
         put_literals(&block[done..at], out);
         let [high, low] = ((at - earlier - 1) as u16).to_be_bytes();
         match length - 2 {
@@ -79,10 +82,11 @@ fn put_literals(bytes: &[u8], out: &mut Vec<u8>) {
 
 /// Decompresses `bytes`. Returns `None` unless the result is exactly `length` bytes long.
 pub(crate) fn decompress(mut bytes: &[u8], length: usize) -> Option<Vec<u8>> {
-    // Rejects a wrong length before allocating it.
+    // The length is untrusted, so one that the input cannot reach is not allocated.
     if length > bytes.len().saturating_mul(EXPANSION_MAX) {
         return None;
     }
+
     let mut out: Vec<u8> = Vec::with_capacity(length);
     while let Some((&control, rest)) = bytes.split_first() {
         bytes = rest;
@@ -97,6 +101,7 @@ pub(crate) fn decompress(mut bytes: &[u8], length: usize) -> Option<Vec<u8>> {
                 count += usize::from(more);
                 bytes = rest;
             }
+
             let (&low, rest) = bytes.split_first()?;
             bytes = rest;
             let distance = (usize::from(control & 0x1F) << 8 | usize::from(low)) + 1;
@@ -104,6 +109,7 @@ pub(crate) fn decompress(mut bytes: &[u8], length: usize) -> Option<Vec<u8>> {
             if out.len() + count > length {
                 return None;
             }
+
             // A reference may overlap its own output.
             while count > 0 {
                 let part = count.min(out.len() - from);
@@ -112,6 +118,7 @@ pub(crate) fn decompress(mut bytes: &[u8], length: usize) -> Option<Vec<u8>> {
                 count -= part;
             }
         }
+
         if out.len() > length {
             return None;
         }

@@ -85,6 +85,7 @@ fn read_body(
         | kind::STREAM_LISTPACKS_5 => Box::new(streams::decode(&mut reader, kind)?).into_value(),
         _ => return Err(MalformedValue),
     };
+
     if reader.is_empty() {
         Ok(value)
     } else {
@@ -292,6 +293,7 @@ fn list(
     } else {
         reader.count()?
     };
+
     let mut single = List::new();
     for _ in 0..nodes {
         let format = if kind == kind::LIST_QUICKLIST_2 {
@@ -300,6 +302,7 @@ fn list(
             container::PACKED
         };
         let bytes = reader.string()?;
+
         match (kind, format) {
             (kind::LIST, _) => single.push(ListEnd::Right, std::iter::once(&*bytes), thresholds),
             (kind::LIST_QUICKLIST_2, container::PLAIN) => {
@@ -324,6 +327,7 @@ fn list(
             }
         }
     }
+
     non_empty(if kind == kind::LIST {
         single
     } else {
@@ -346,6 +350,7 @@ fn set(
         }
         return non_empty(set);
     }
+
     let bytes = reader.string()?;
     let encoding = if kind == kind::SET_INTSET {
         PackedEncoding::Intset
@@ -355,6 +360,7 @@ fn set(
     if !Set::check(encoding, &bytes) {
         return Err(MalformedValue);
     }
+
     let packed = Set::packed_reference(encoding, &bytes);
     let most = if encoding == PackedEncoding::Intset {
         thresholds.set_max_intset_entries
@@ -364,6 +370,7 @@ fn set(
     if packed.len() <= most {
         return Ok(Set::from_packed(encoding, bytes.into_owned()));
     }
+
     for member in packed.iter() {
         set.add_element(member, thresholds);
     }
@@ -398,6 +405,7 @@ fn sorted_set(
             for_pairs(pack(&bytes)?.iter(), &mut add)?;
         }
     }
+
     let mut seen = HashSet::new();
     if !members.iter().all(|(member, _)| seen.insert(&**member)) {
         return Err(MalformedValue);
@@ -452,6 +460,7 @@ fn hash(
         };
         let count = reader.count()?;
         for _ in 0..count {
+            // A time is stored as its distance from `first_ms` plus one, so that 0 can mean no TTL.
             let ttl = if kind == kind::HASH_METADATA {
                 reader.number()?
             } else {
@@ -462,6 +471,7 @@ fn hash(
             } else {
                 first_ms.checked_add(ttl - 1).ok_or(MalformedValue)?
             };
+
             let name = reader.string()?;
             let value = reader.string()?;
             let expires_at_ms = match kind {
@@ -473,10 +483,13 @@ fn hash(
         }
         return non_empty(hash);
     }
+
     if kind == kind::HASH_LISTPACK_EX {
+        // This is the earliest expiration time, which the fields of the listpack repeat.
         reader.ms()?;
     }
     let bytes = reader.string()?;
+
     let mut add = |name: Element<'_>, value: Element<'_>, expires_at_ms: u64| {
         name.with_bytes(|name| {
             value.with_bytes(|value| add_field(&mut hash, name, value, expires_at_ms, thresholds))

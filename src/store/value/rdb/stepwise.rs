@@ -34,6 +34,7 @@ pub fn encode_step(
         Some(StepStart::Part(start)) => (0, Some(start)),
     };
     let is_first = start.is_none();
+
     let mut part = Vec::new();
     let cursor = if let Some(PartStart::Element(cursor)) = start {
         cursor
@@ -61,6 +62,7 @@ pub fn encode_step(
             return None;
         }
     };
+
     // A part is a small value: the same head as the whole one, its own number of elements, and the
     // elements.
     let head_bytes = if part.first() == Some(&kind::HASH_METADATA) {
@@ -68,6 +70,8 @@ pub fn encode_step(
     } else {
         1
     };
+
+    // The last part of a set or hash may have no bytes at all, and then adds nothing.
     let mut reader = RdbReader::new(&part);
     if let (Ok(head), Ok(_)) = (reader.take(head_bytes), reader.number()) {
         if is_first {

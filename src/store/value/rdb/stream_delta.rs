@@ -81,6 +81,7 @@ pub(crate) fn encode(
         if items.is_full() {
             return Some(from);
         }
+
         at = match from {
             StreamPartStart::Node(from) => {
                 let nodes = stream.entries().nodes_from(from);
@@ -94,11 +95,14 @@ pub(crate) fn encode(
             StreamPartStart::Group(from) => {
                 stream.groups_from(&from).next().map(|(name, group)| {
                     items.enter_group(name, group);
+                    // `enter_group` counts no item, but a run of empty groups must fill a part,
+                    // too.
                     items.elements += 1;
                     StreamPartStart::Consumer(name.into(), Box::default())
                 })
             }
             StreamPartStart::Consumer(name, from) => Some(match stream.group(&name) {
+                // The group was removed since the previous part, so the next one follows.
                 None => StreamPartStart::Group(name),
                 Some(group) => {
                     items.enter_group(&name, group);
@@ -155,6 +159,7 @@ pub(crate) fn encode_delta(
             DirtyItem::GroupMeta => {}
         }
     }
+
     let mut place = 0;
     while !items.is_full() && place < stream.groups_len() {
         let dirty = stream.take_dirty_of_group(place, tracker);
@@ -312,6 +317,7 @@ pub(crate) fn apply(
         entries_added: reader.number()?,
         ..StreamMeta::default()
     };
+
     let mut group = None;
     let mut consumers = Vec::new();
     while !reader.is_empty() {
@@ -319,6 +325,7 @@ pub(crate) fn apply(
             NODE => {
                 let master = read_raw_id(&mut reader)?;
                 let node = reader.string()?;
+                // `PackBuf::from_vec` trusts its bytes, so they are validated first.
                 pack(&node)?;
                 if !copy
                     .entries_mut()
@@ -339,6 +346,7 @@ pub(crate) fn apply(
                 {
                     copy.add_group(&name, ConsumerGroup::new(last_id, entries_read));
                 }
+
                 group = Some(name);
                 consumers.clear();
             }
@@ -351,6 +359,8 @@ pub(crate) fn apply(
             }
         }
     }
+
+    // The first ID is computed from the nodes, so the metadata is replaced after them.
     copy.entries_mut().replace_meta(meta);
     Ok(())
 }
@@ -373,6 +383,7 @@ fn apply_to(
             let consumer = id
                 .and_then(|id| group.consumer_mut(id))
                 .ok_or(MalformedValue)?;
+
             consumer.seen_ms = seen_ms;
             consumer.active_ms = Some(reader.ms()?)
                 .filter(|&active_ms| active_ms != NONE)
@@ -391,6 +402,7 @@ fn apply_to(
                 .copied()
                 .filter(|id| group.consumer(*id).is_some())
                 .ok_or(MalformedValue)?;
+
             group.assign(
                 id,
                 Nack {

@@ -35,6 +35,7 @@ pub(super) fn encode_from(
     let entries = stream.entries();
     let meta = stream.entries().meta();
     let start = out.len();
+
     if from == 0 {
         out.push(if has_active_time {
             kind::STREAM_LISTPACKS_3
@@ -43,6 +44,7 @@ pub(super) fn encode_from(
         });
         put_length(out, entries.nodes_len() as u64);
     }
+
     for (number, (master, node)) in entries.nodes().enumerate().skip(from) {
         if out.len() - start >= max_bytes {
             return Some(number);
@@ -50,6 +52,7 @@ pub(super) fn encode_from(
         put_string(out, &master.to_bytes());
         dialect.put_string(out, node.as_pack().bytes());
     }
+
     put_meta(entries.length(), meta, out);
     put_length(out, stream.groups_len() as u64);
     for (name, group) in stream.groups() {
@@ -122,6 +125,7 @@ pub(super) fn decode(reader: &mut RdbReader<'_>, kind: u8) -> Result<Stream, Mal
         }
         nodes.push((master, PackBuf::from_vec(node.into_owned())));
     }
+
     let length = reader.number()?;
     let mut meta = StreamMeta {
         last_id: read_id(reader)?,
@@ -135,10 +139,12 @@ pub(super) fn decode(reader: &mut RdbReader<'_>, kind: u8) -> Result<Stream, Mal
         meta.max_deleted_id = read_id(reader)?;
         meta.entries_added = reader.number()?;
     }
+
     let entries = StreamEntries::from_nodes(nodes, meta).ok_or(MalformedValue)?;
     if entries.length() != length {
         return Err(MalformedValue);
     }
+
     let mut stream = Stream::from_entries(entries);
     let groups = reader.count()?;
     for _ in 0..groups {
@@ -154,6 +160,7 @@ pub(super) fn decode(reader: &mut RdbReader<'_>, kind: u8) -> Result<Stream, Mal
             return Err(MalformedValue);
         }
     }
+
     if kind >= kind::STREAM_LISTPACKS_4 {
         reader.skip_producers()?;
     }
@@ -196,6 +203,7 @@ fn decode_group(
         let id = read_raw_id(reader)?;
         pending.push((id, reader.ms()?, reader.number()?));
     }
+
     let count = reader.count()?;
     let mut consumers = Vec::new();
     for _ in 0..count {
@@ -215,11 +223,14 @@ fn decode_group(
             pending,
         });
     }
+
     let mut released = if kind >= kind::STREAM_LISTPACKS_5 {
         read_raw_ids(reader)?
     } else {
         Vec::new()
     };
+    // Names of consumers are distinct, so one that has the empty name already takes the entries
+    // without a consumer.
     if let Some(unnamed) = consumers
         .iter_mut()
         .find(|consumer| consumer.name.is_empty())
@@ -233,5 +244,6 @@ fn decode_group(
             pending: released,
         });
     }
+
     ConsumerGroup::load(last_id, entries_read, pending, consumers).ok_or(MalformedValue)
 }

@@ -104,6 +104,7 @@ fn entries_match_a_map() {
         let mut rng = Rng::seeded(seed);
         let mut entries = StreamEntries::default();
         let mut model = BTreeMap::new();
+
         for step in 0..400 {
             match rng.below(10) {
                 0..6 => {
@@ -115,6 +116,7 @@ fn entries_match_a_map() {
                         1 => NewId::AutoSequence(last.ms.saturating_sub(1) + rng.below(3)),
                         _ => NewId::Explicit(StreamId::new(last.ms + rng.below(2), rng.below(4))),
                     };
+
                     let new = random_pairs(&mut rng);
                     match entries.add(id, pairs(&new), &bounds(&mut rng)) {
                         Ok(id) => assert!(id > last && model.insert(id, new).is_none()),
@@ -138,6 +140,7 @@ fn entries_match_a_map() {
                     } else {
                         Vec::new()
                     };
+
                     let ids = |direction| {
                         read(&entries, start, end, direction)
                             .into_iter()
@@ -150,6 +153,7 @@ fn entries_match_a_map() {
                     assert_eq!(backward, expected, "seed {seed} step {step}");
                 }
             }
+
             entries.validate();
             assert_eq!(entries.length(), model.len() as u64);
             assert_eq!(
@@ -157,6 +161,7 @@ fn entries_match_a_map() {
                 model.last_key_value().map(|(id, _)| *id)
             );
         }
+
         entries.clone().validate();
         for direction in [Direction::Forward, Direction::Backward] {
             let mut expected: Vec<_> = model.clone().into_iter().collect();
@@ -211,12 +216,14 @@ fn only_valid_nodes_are_loaded() {
             .expect("it fits");
     }
     assert!(entries.delete(StreamId::new(3, 0)));
+
     let (master, node) = entries
         .nodes()
         .next()
         .map(|(master, node)| (master, node.clone()))
         .expect("one node");
     let meta = *entries.meta();
+
     let load = |nodes: &[(StreamId, PackBuf)], meta| {
         StreamEntries::from_nodes(nodes.iter().cloned(), meta)
     };
@@ -241,6 +248,7 @@ fn only_valid_nodes_are_loaded() {
         .is_none()
     );
     assert!(load(&[(master, PackBuf::new())], meta).is_none());
+
     let elements = node.as_pack().len();
     for at in 0..elements {
         let mut cut = node.clone();
@@ -253,6 +261,7 @@ fn only_valid_nodes_are_loaded() {
             "the iteration ends"
         );
     }
+
     // Random listpacks are rejected or read without a panic.
     let mut rng = Rng::seeded(7);
     for _ in 0..3000 {
@@ -292,6 +301,7 @@ fn groups_match_a_map() {
         assert!(stream.add_group(b"g", ConsumerGroup::new(StreamId::MIN, None)));
         assert!(!stream.add_group(b"g", ConsumerGroup::new(StreamId::MIN, None)));
         let mut model: BTreeMap<StreamId, (&[u8], u64)> = BTreeMap::new();
+
         for _ in 0..600 {
             let id = random_id(&mut rng);
             let name = names[rng.below(4) as usize];
@@ -328,6 +338,7 @@ fn groups_match_a_map() {
             });
             stream.validate();
         }
+
         stream.clone().validate();
         let group = stream.group(b"g").expect("the group exists");
         let pending: Vec<_> = group
@@ -347,6 +358,7 @@ fn groups_match_a_map() {
             group.pending_ends().map(|ends| ends.0),
             pending.first().map(|(id, _)| *id)
         );
+
         reload(group);
         assert!(stream.remove_group(b"g") && !stream.remove_group(b"g"));
         assert_eq!(stream.heap_bytes(), 0);
@@ -368,6 +380,7 @@ fn reload(group: &ConsumerGroup) {
             pending: consumer.pending_from(StreamId::MIN).collect(),
         })
         .collect();
+
     let load = |consumers: &[LoadedConsumer]| {
         ConsumerGroup::load(
             group.last_id(),
@@ -376,9 +389,11 @@ fn reload(group: &ConsumerGroup) {
             consumers.iter().cloned(),
         )
     };
+
     let reloaded = load(&consumers).expect("the group is valid");
     reloaded.validate();
     assert_eq!(reloaded.pending_len(), group.pending_len());
+
     let twice: Vec<_> = consumers.iter().chain(consumers.first()).cloned().collect();
     assert!(load(&twice).is_none());
     if !pending.is_empty() {
@@ -397,6 +412,7 @@ fn lag_is_reported_where_it_is_known() {
             .add(id, pairs(&one), &Thresholds::default())
             .expect("the ID is greater")
     };
+
     stream.add_group(b"g", ConsumerGroup::new(StreamId::MIN, None));
     let lag = |stream: &Stream| stream.lag(stream.group(b"g").expect("the group exists"));
     let read_one = |stream: &mut Stream| {
@@ -412,6 +428,7 @@ fn lag_is_reported_where_it_is_known() {
             group.entries_read()
         })
     };
+
     assert_eq!(lag(&stream), Some(0));
     for ms in 1..6 {
         add(&mut stream, ms);
@@ -419,6 +436,7 @@ fn lag_is_reported_where_it_is_known() {
     assert_eq!(lag(&stream), Some(5));
     assert_eq!(read_one(&mut stream), Some(Some(1)));
     assert_eq!(lag(&stream), Some(4));
+
     assert!(stream.entries_mut().delete(StreamId::new(3, 0)));
     assert_eq!(lag(&stream), None);
     assert_eq!((read_one(&mut stream), lag(&stream)), (Some(None), None));
@@ -427,6 +445,7 @@ fn lag_is_reported_where_it_is_known() {
         (read_one(&mut stream), lag(&stream)),
         (Some(Some(5)), Some(0))
     );
+
     add(&mut stream, 6);
     assert_eq!(lag(&stream), Some(1));
     stream.entries_mut().trim(Trim {
@@ -478,6 +497,7 @@ fn deleting_the_oldest_entries_one_by_one() {
         stream_node_max_entries: 0,
         ..Thresholds::default()
     };
+
     let mut entries = StreamEntries::default();
     let add = |entries: &mut StreamEntries| {
         entries
@@ -487,11 +507,13 @@ fn deleting_the_oldest_entries_one_by_one() {
     for _ in 0..300 {
         add(&mut entries);
     }
+
     for round in 1..400_u64 {
         // Both counters in the node's header grow beyond one byte, at different times.
         if round % 2 == 0 {
             add(&mut entries);
         }
+
         let first = entries.meta().first_id;
         if round % 3 == 0 {
             assert!(entries.delete(first));
@@ -506,6 +528,7 @@ fn deleting_the_oldest_entries_one_by_one() {
                 1
             );
         }
+
         assert!(!entries.delete(first) && entries.cursor_at(first).next_id().is_none());
         assert_eq!(entries.meta().first_id, first.next().expect("a greater ID"));
         entries.validate();

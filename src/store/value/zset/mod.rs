@@ -153,8 +153,10 @@ impl SortedSet {
                 let present = found.and_then(|at| pack.as_pack().next(at));
                 let present = present.map(|at| score_of(pack.as_pack().get(at)));
                 let added = resolve_add(present, score, options);
+
                 match (added, found) {
                     (ZaddOutcome::Updated(score), Some(at)) => {
+                        // The listpack is sorted by score, so the member may have to move.
                         pack.remove(at, 2);
                         insert_packed(pack, member, score);
                     }

@@ -151,6 +151,7 @@ impl<'a> SortedSetRef<'a> {
             }
             Self::Packed(pack) => pack,
         };
+
         let len = self.len();
         let mut iter = pack.iter();
         if rank >= len {
@@ -160,6 +161,7 @@ impl<'a> SortedSetRef<'a> {
                 is_reverse,
             };
         }
+
         if is_reverse {
             // Skips the members with greater ranks.
             for _ in 0..(len - 1 - rank) * 2 {
@@ -177,6 +179,7 @@ impl<'a> SortedSetRef<'a> {
                 }
             }
         }
+
         let room = if is_reverse { rank + 1 } else { len - rank };
         SortedSetIter::Packed {
             iter,

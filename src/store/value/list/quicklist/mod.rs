@@ -305,6 +305,7 @@ impl QuickList {
             chunk.count -= 1;
             Some(false)
         });
+
         match replaced.flatten() {
             None => return false,
             Some(true) => {}
@@ -340,6 +341,7 @@ impl QuickList {
                 },
             ))
         });
+
         match found {
             Some((number, at)) => {
                 self.insert_into(number, at, text, limit);
@@ -366,6 +368,7 @@ impl QuickList {
         } else {
             left.wrapping_sub(1)
         };
+
         while left > 0 && removed < count {
             left -= 1;
             // An edit counts as a change of the chunk, which would then be sent to the replicas.
@@ -374,6 +377,7 @@ impl QuickList {
                 pack.first()
                     .is_some_and(|first| pack.find(first, text, 0).is_some())
             });
+
             let remove_matches = |chunk: &mut ListChunk| {
                 let here = remove_from(&mut chunk.pack, wanted, from, count - removed);
                 chunk.count -= here as u32;
@@ -386,6 +390,7 @@ impl QuickList {
             };
             removed += here;
             self.len -= here;
+
             let gone = here > 0 && self.drop_if_empty(number);
             // Chunks that lost elements may merge. The neighbour that takes part was searched
             // before.
@@ -395,6 +400,9 @@ impl QuickList {
                     ListEnd::Left => number > 0 && self.join(number - 1, limit),
                     ListEnd::Right => self.join(number, limit),
                 };
+
+            // After a removal of this chunk or a merge with its left neighbour, the chunk to its
+            // right has this number.
             number = match from {
                 ListEnd::Left if gone || joined => number,
                 ListEnd::Left => number + 1,
@@ -421,6 +429,7 @@ impl QuickList {
                 chunk.count -= here as u32;
                 here
             });
+
             let Some(removed) = removed else {
                 break;
             };
@@ -449,6 +458,7 @@ impl QuickList {
             .chunks
             .get(number)
             .is_some_and(|chunk| chunk.fits(text.len(), limit));
+
         match at {
             Some(at) if here => {
                 self.add_element(number, |pack| {

@@ -171,6 +171,7 @@ impl MemberPool {
                 self.pages.push(page);
             }
         }
+
         let last = self.pages.len() - 1;
         &mut self.pages[last]
     }
@@ -278,6 +279,7 @@ impl MemberPool {
             let is_last = number + 1 == self.pages.len();
             assert!(page.len() == PAGE_MEMBERS || is_last && !page.is_empty());
         }
+
         let texts = self
             .pages
             .iter()
@@ -289,6 +291,7 @@ impl MemberPool {
             .iter()
             .map(|page| size_class(page.capacity() * size_of::<ScoredMember>()));
         assert_eq!(self.bytes, texts + pages.sum::<usize>());
+
         let mut before = NONE;
         let mut at = self.first_vacant;
         let mut count = 0;
@@ -305,6 +308,7 @@ impl MemberPool {
             .filter(|member| member.score.is_nan())
             .count();
         assert_eq!((count, vacant), (self.vacant, self.vacant));
+
         assert!(
             self.pages
                 .iter()

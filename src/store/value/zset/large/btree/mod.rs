@@ -212,6 +212,7 @@ impl ScoreTreeNode {
                 if is_first {
                     inner.refresh_first(at);
                 }
+
                 let Some(right) = split else {
                     inner.counts[at] += 1;
                     return None;
@@ -352,6 +353,7 @@ impl ScoreTree {
             score: members.score(old),
             member: members.text(old),
         };
+
         let mut node = &mut self.root;
         loop {
             match node {
