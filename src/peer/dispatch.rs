@@ -136,6 +136,7 @@ impl RequestHandler for RpcServer {
         if self.node.gossip().receive(from, &body) {
             return;
         }
+
         let Some((request, payload)) = message::decode::<RpcRequest>(&body) else {
             return self
                 .node
@@ -144,6 +145,7 @@ impl RequestHandler for RpcServer {
                 .peer_errors()
                 .record(PeerError::Undecodable, from.peer_addr);
         };
+
         match request {
             RpcRequest::Publish {
                 number,

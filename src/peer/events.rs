@@ -41,6 +41,7 @@ pub(crate) async fn follow_tables(node: Arc<Node>) {
     let mut losses = LossWatch::default();
     let mut keys = KeyEstimates::from_runs(&node.hub().events.subscribe_to_losses().borrow().keys);
     let mut next_count = pin!(tick::within(Duration::ZERO));
+
     loop {
         let table = Arc::clone(&tables.borrow_and_update());
         if table.full_version() != before.full_version() {
@@ -63,8 +64,10 @@ pub(crate) async fn follow_tables(node: Arc<Node>) {
                 record_loss(&node, &mut keys, &lost, event);
             }
         }
+
         record_unannounced_loss(&node, &mut keys);
         before = table;
+
         tokio::select! {
             biased;
             changed = tables.changed() => if changed.is_err() { return },
@@ -142,12 +145,14 @@ fn changes(
             .member(node.id())
             .is_some_and(|own| own.process() == node.process())
     };
+
     let mut events = members::changes(before, table, now);
     if lists_this_process(before) {
         events.extend(paths::changes(before, table, now));
         events.extend(slots.change(before, table, keys, now));
         return events;
     }
+
     slots.start_at(table);
     // The first tables of a process may be old, and the other nodes have recorded their changes at
     // the right time. A restarted process cannot tell its return from a join without an earlier
@@ -181,6 +186,7 @@ fn exchange_key_counts(node: &Node, table: &SlotTable, keys: &mut KeyEstimates) 
             );
         });
     }
+
     let view = node.gossip().view().borrow().clone();
     // The count of a new process says nothing about the slots that the table gives to its
     // predecessor.
@@ -197,6 +203,7 @@ fn exchange_key_counts(node: &Node, table: &SlotTable, keys: &mut KeyEstimates) 
             );
         }
     }
+
     node.hub().events.set_key_estimates(keys.to_runs());
 }
 
@@ -267,6 +274,7 @@ pub(crate) async fn follow_state(node: Arc<Node>) {
         tick::within(STATE_PERIOD).await;
     }
     tracing::info!("ready to serve");
+
     let mut lost_at = None;
     loop {
         let status = hub.cluster.status();
@@ -294,6 +302,7 @@ pub(crate) async fn follow_state(node: Arc<Node>) {
             hub.events
                 .record(hub.own_event(EventKind::QuorumBack, text));
         }
+
         tick::within(STATE_PERIOD).await;
     }
 }

@@ -86,6 +86,7 @@ impl Node {
             ownership,
             rng,
         } = parts;
+
         let tables = TableClient {
             batches: Arc::default(),
             own_id: member.id,
@@ -99,6 +100,7 @@ impl Node {
         let streams = ReplicaStreams::new(Arc::clone(&hub));
         let receiver =
             ReplicaReceiver::new(Arc::clone(&hub), Arc::clone(&ownership), Arc::clone(&rpc));
+
         Arc::new(Self {
             hub,
             local: LocalMember::new(member),

@@ -219,6 +219,7 @@ async fn start_tasks(
     {
         node_identity::restore_only_member(dir, levels, saved).map_err(StartError::StateFile)?;
     }
+
     let storage = node_identity::open(
         dir,
         config.write_mode.clone(),
@@ -228,9 +229,11 @@ async fn start_tasks(
     )
     .map_err(StartError::StateFile)?;
     let (id, incarnation) = storage.identity();
+
     // Sockets and tasks belong to the runtime in which they are created.
     let raft = threads.raft().clone();
     let listeners = run_on(&raft, listen(Arc::clone(&net), config.listen.clone())).await?;
+
     let member = config.member(id, incarnation, levels);
     let cluster = known_cluster.unwrap_or_default();
     let (identity, identity_changes) = watch::channel(config.identity(&member, cluster));
@@ -246,6 +249,7 @@ async fn start_tasks(
         threads,
     );
     let rpc = Arc::new(RpcClient::new(pool.clone()));
+
     let (joined, has_joined) = watch::channel(false);
     let seeds = start_seeds(&config, has_joined, &hub)?;
     let gossip_config = config.gossip(id, incarnation, rng.next_u64());
@@ -258,6 +262,7 @@ async fn start_tasks(
             seeds.addresses(),
         )
     };
+
     let timing = Timing {
         node_timeout: config.node_timeout,
         align_pause: crate::tick::time_within,
@@ -279,14 +284,18 @@ async fn start_tasks(
         let _runtime = raft.enter();
         LeaseGrantor::start(Arc::clone(&hub), consensus.clone(), member.lease())
     };
+
     let ownership = Arc::new(SlotOwnership::new(
         Arc::clone(&hub),
         NodeProcess { id, incarnation },
         cluster,
     ));
+    // The table of the snapshot must be the first one to be installed, so this comes before the
+    // stored table and before any peer is served.
     if let Some(saved) = &config.saved {
         ownership.restore(saved);
     }
+
     let requests = hub
         .cluster
         .take_requests()
@@ -297,6 +306,7 @@ async fn start_tasks(
         .take_dial_requests()
         .ok_or(StartError::AlreadyStarted)?;
     raft.spawn(pool.clone().dial_links(dial_requests));
+
     let node = Node::new(NodeParts {
         hub: Arc::clone(&hub),
         member,
@@ -308,10 +318,12 @@ async fn start_tasks(
         ownership,
         rng,
     });
+
     // A restarted voter has the slot table on disk, and looks for no other cluster.
     let stored_table = node.consensus().table().borrow().clone();
     node.tables().receive(&stored_table);
     node.ownership().install_newest();
+
     let (bootstrap_messages, messages) = mpsc::channel(BOOTSTRAP_MESSAGES_MAX);
     let server = Arc::new(RpcServer::new(Arc::clone(&node), bootstrap_messages));
     for listener in listeners {
@@ -319,6 +331,7 @@ async fn start_tasks(
         let server = Arc::clone(&server);
         raft.spawn(async move { pool.serve(listener, server).await });
     }
+
     let context = BootstrapContext {
         node: Arc::clone(&node),
         known_cluster,

@@ -97,12 +97,14 @@ pub(crate) async fn run(mut context: BootstrapContext) -> Result<(), BootstrapEr
         discovery: DISCOVERY,
         retry: RETRY,
     };
+
     let dir = context.dir.clone();
     if let Some(cluster) = context.known_cluster {
         // A former member never creates another cluster, whichever nodes it finds.
         join_cluster(&context, cluster).await;
         return Ok(());
     }
+
     let promise = bootstrap_files::load_promise(dir.as_deref())?;
     let mut bootstrap_state = Bootstrap::new(settings, promise, node.now());
     let mut tick_at = BootTime::ZERO;
@@ -111,6 +113,7 @@ pub(crate) async fn run(mut context: BootstrapContext) -> Result<(), BootstrapEr
         // Read after the wait, during which seeds may have resolved and nodes may have appeared.
         let observed = observe(&node, &context.seeds);
         let view = observed.view();
+
         let mut actions = match received {
             Ok(Some((from, message))) => bootstrap_state.receive(node.now(), view, from, message),
             Ok(None) | Err(_) => Vec::new(),
@@ -120,11 +123,13 @@ pub(crate) async fn run(mut context: BootstrapContext) -> Result<(), BootstrapEr
             actions.extend(bootstrap_state.tick(node.now(), view));
             tick_at = node.now() + TICK;
         }
+
         set_status_reason(&context, bootstrap_state.describe_progress(view));
         for action in actions {
             execute(&context, &mut bootstrap_state, action).await?;
         }
     }
+
     let cluster = node.ownership().table().cluster;
     Ok(bootstrap_files::save_cluster_id(dir.as_deref(), cluster)?)
 }
@@ -218,6 +223,7 @@ async fn create_cluster(
         counted(members.len() as u64, "node"),
         counted(voters.len() as u64, "voter")
     );
+
     loop {
         let view = node.gossip().view().borrow().clone();
         let known = |id: &NodeId| view.peers.get(id).map(to_member);
@@ -227,6 +233,7 @@ async fn create_cluster(
             .filter_map(known)
             .collect();
         new_members.push(node.local().properties());
+
         match propose_cluster(node, voters, cluster, new_members).await {
             Ok(()) => return Ok(Vec::new()),
             Err(reason) => {
@@ -235,6 +242,7 @@ async fn create_cluster(
                 tracing::warn!("cannot create the cluster yet: {reason}");
             }
         }
+
         let observed = observe(node, &context.seeds);
         let view = observed.view();
         if let Some(cluster) = find_cluster(view) {
@@ -246,6 +254,7 @@ async fn create_cluster(
             reset_consensus(node).await?;
             return Ok(actions);
         }
+
         // Some errors are immediate and would repeat at once.
         tokio::time::sleep(TICK).await;
     }
@@ -372,11 +381,13 @@ fn observe(node: &Arc<Node>, seeds: &Seeds) -> ObservedNodes {
             .is_bootstrapped()
             .then_some(peer.metadata.cluster),
     };
+
     let peers = view
         .alive()
         .filter(|peer| peer.id != node.id())
         .map(peer)
         .collect();
+
     // The order matters, see
     // [`SeedStatus::unresolved_names`](crate::gossip::seeds::SeedStatus::unresolved_names).
     let unresolved = seeds.status().borrow().unresolved_names;

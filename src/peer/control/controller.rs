@@ -37,9 +37,11 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut voters_at = BootTime::ZERO;
     let mut was_leader = false;
     let mut absences = Absences::new(node.local().patience());
+
     loop {
         let status = node.consensus().status().borrow().clone();
         let present = Arc::clone(&table.borrow_and_update());
+
         // Unlike Raft's table, this one is current on nodes without a vote, which may lead later.
         absences.update(
             &node.ownership().newest(),
@@ -54,6 +56,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 node.run_time(),
             );
         }
+
         let leadership = grantor::generation_and_term(node.consensus());
         let is_open = node.lease_grantor().is_active(leadership);
         if status.is_leader
@@ -67,16 +70,19 @@ pub(crate) async fn run(node: Arc<Node>) {
                     present.version
                 );
             }
+
             if !is_open {
                 node.lease_grantor().begin_leadership(leadership, &present);
             }
             was_leader = true;
+
             node.lease_grantor().confirm_leadership().await;
             record_failures(&node, &present, &absences).await;
             if let Some(change) = next_change(&node, &absences) {
                 // Repeated in the next round if it fails.
                 let _ = node.consensus().propose(change).await;
             }
+
             if node.now() >= voters_at {
                 update_voters(&node, &status, &present);
                 voters_at = node.now() + VOTER_CHECK;
@@ -85,6 +91,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             tracing::debug!("this node no longer leads the cluster");
             was_leader = false;
         }
+
         // Waits end without an event, so rounds also run periodically. A failover does not wait for
         // that period.
         let pause = node
@@ -125,6 +132,7 @@ pub(crate) async fn broadcast_table(node: Arc<Node>) {
     loop {
         let table = Arc::clone(&agreed.borrow_and_update());
         node.tables().receive(&table);
+
         departed.extend(
             draining
                 .drain(..)
@@ -139,6 +147,7 @@ pub(crate) async fn broadcast_table(node: Arc<Node>) {
                 .filter(is_draining)
                 .map(|member| member.id),
         );
+
         let known = last_version.replace(table.full_version());
         if node.consensus().status().borrow().is_leader {
             let encoded = abridged::encode(&table, known);
@@ -155,6 +164,7 @@ pub(crate) async fn broadcast_table(node: Arc<Node>) {
                 node.rpc().notify(id, &RpcRequest::TableUpdate, &encoded);
             }
         }
+
         if agreed.changed().await.is_err() {
             return;
         }
@@ -173,6 +183,7 @@ async fn record_failures(node: &Node, table: &Arc<SlotTable>, absences: &Absence
         )
     };
     let begun: Vec<NewAbsence> = expired.iter().map(begin).collect();
+
     if !begun.is_empty()
         && matches!(
             node.consensus()
@@ -239,6 +250,7 @@ fn update_voters(node: &Arc<Node>, status: &RaftStatus, table: &SlotTable) {
     if wanted == status.voters && !status.is_joint {
         wanted = voters::choose(&status.voters, &candidates);
     }
+
     // The previous leader may have died during a change of the voters. Until the change is finished
     // it needs a majority of the old voters as well, and one more death may block it.
     let is_settled = status.learners.is_empty() && !status.is_joint;
@@ -248,6 +260,7 @@ fn update_voters(node: &Arc<Node>, status: &RaftStatus, table: &SlotTable) {
             .iter()
             .filter(|voter| voter.is_eligible && !is_sick(voter.id) && wanted.contains(&voter.id));
         let eligible: Vec<NodeId> = eligible.map(|voter| voter.id).collect();
+
         // A leader that is sick or about to stop spares the others an election.
         let is_stopping = node.local().properties().state != MembershipState::Active;
         if (is_stopping || is_sick(node.id())) && !eligible.is_empty() {
@@ -257,6 +270,7 @@ fn update_voters(node: &Arc<Node>, status: &RaftStatus, table: &SlotTable) {
         }
         return;
     }
+
     let node = Arc::clone(node);
     tokio::spawn(async move {
         match node.consensus().reconfigure_voters(&wanted).await {

@@ -232,6 +232,7 @@ impl Progress {
 async fn stop_as_member(node: &Arc<Node>, state: MembershipState) {
     node.local().set_left(true);
     node.ownership().stop();
+
     let keeps_keys = node.hub().keeps_keys_at_shutdown();
     let table = node.ownership().table();
     match table.owned_slots(node.id()).len() {
@@ -245,9 +246,11 @@ async fn stop_as_member(node: &Arc<Node>, state: MembershipState) {
         }
         slots => tracing::warn!("no other node has taken {slots} slots over; their keys are lost"),
     }
+
     let Some(own) = node.listed().filter(|_| node.is_leased()) else {
         return;
     };
+
     let wait_s = if keeps_keys {
         configured_grace(node).with_snapshot_s()
     } else {
@@ -261,6 +264,7 @@ async fn stop_as_member(node: &Arc<Node>, state: MembershipState) {
         wait_s,
         has_failed: false,
     };
+
     // Without it, the leader records the absence when the lease has expired.
     if node
         .tables()
@@ -287,10 +291,12 @@ pub(crate) async fn undrain(node: &Arc<Node>, id: NodeId) -> Result<(), AdminErr
             .await
             .map(drop);
     }
+
     if node.local().has_left() {
         let rejoined = timeout(REJOIN, rejoin(node)).await;
         return rejoined.unwrap_or(Err(AdminError::NoLeader));
     }
+
     match submit_state(node, node.process(), MembershipState::Active).await {
         // With an earlier table, `leave_when_drained` would set the state back to draining.
         Ok(Some(version)) => node.tables().wait_for_version(version).await,
@@ -335,6 +341,7 @@ async fn submit_state(
             .current_member(id, incarnation)
             .is_some_and(|member| member.state == state)
     };
+
     let until = node.now() + SUBMIT_RETRY;
     loop {
         match node
@@ -370,6 +377,7 @@ pub(crate) async fn leave_when_drained(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
     let mut linger = None;
     let mut has_drained = false;
+
     loop {
         let table = tables.borrow_and_update().clone();
         let state = table
@@ -383,6 +391,7 @@ pub(crate) async fn leave_when_drained(node: Arc<Node>) {
             node.local().set_state(MembershipState::Active);
         }
         has_drained = is_draining;
+
         let now = node.now();
         // Only the drain of a shutdown has a time limit.
         let deadline = node
@@ -392,6 +401,7 @@ pub(crate) async fn leave_when_drained(node: Arc<Node>) {
             .map(|_| deadline(&node));
         let is_empty = is_draining && table.owned_slots(node.id()).is_empty();
         linger = is_empty.then(|| linger.unwrap_or_else(|| Linger::new(now)));
+
         if linger
             .as_mut()
             .is_some_and(|linger| linger.is_over(&node, deadline))
@@ -411,6 +421,7 @@ pub(crate) async fn leave_when_drained(node: Arc<Node>) {
             has_drained = false;
             continue;
         }
+
         let pause = if linger.is_some() { RETRY } else { CHECK };
         if let Some(Err(_)) = tick::wait_for(pause, tables.changed()).await {
             return;
@@ -472,6 +483,7 @@ async fn until_not_needed(node: &Node, are_enough: impl Fn(&[NodeId]) -> bool) {
             sleep(RETRY).await;
         }
     };
+
     if timeout(DEMOTION_TIMEOUT, wait).await.is_err() {
         tracing::warn!("no other node has taken over this node's part in the consensus in time");
     }

@@ -117,6 +117,7 @@ async fn wait_for_end(node: &Node, member: &Member) -> Result<(), String> {
     let id = member.id.short();
     let address = member.peer_address;
     let advice = "because one of them has a copy of the other's dir; to add a node, start it with an empty dir";
+
     // A snapshot shows that its process has stopped (R15), and so does a process that has its
     // address.
     let has_stopped = node.ownership().predecessor() == Some(member.incarnation)
@@ -126,6 +127,7 @@ async fn wait_for_end(node: &Node, member: &Member) -> Result<(), String> {
             .present()
             .any(|now| now.joined_at == member.joined_at && now.id == member.id)
     };
+
     let mut tables = node.ownership().subscribe();
     loop {
         match succession(node, member, node.process()).await {
@@ -154,6 +156,7 @@ async fn wait_for_end(node: &Node, member: &Member) -> Result<(), String> {
             Succession::Unknown | Succession::Successor => break,
         }
     }
+
     node.local().allow_replacement(member);
     Ok(())
 }

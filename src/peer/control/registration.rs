@@ -27,12 +27,14 @@ pub(crate) async fn register(node: Arc<Node>) {
     let mut load = None;
     loop {
         tick::wait_for(CHECK, local.registration_requested()).await;
+
         let table = node.ownership().table();
         let is_blocked = duplicate_nodes::other_process(&table, node.process())
             .is_some_and(|other| !local.may_replace(other));
         if !table.cluster.is_bootstrapped() || local.has_left() || is_blocked {
             continue;
         }
+
         let listed = node.listed();
         let own = local.properties();
         let earlier_weight = table
@@ -49,6 +51,7 @@ pub(crate) async fn register(node: Arc<Node>) {
         if listed.as_ref() == Some(&member) {
             continue;
         }
+
         let change = match node.ownership().predecessor() {
             Some(predecessor) => TableChange::Resume {
                 member,

@@ -97,11 +97,13 @@ impl Readiness {
         if self.is_reached {
             return None;
         }
+
         let table = node.ownership().table();
         let situation = status.situation(&table);
         let obstacle = situation.forecast(Step::Proceed(Some(node.id())));
         let awaited = obstacle.as_ref().and_then(|obstacle| obstacle.awaited);
         let progress = (obstacle, table.under_replicated());
+
         let copy_progress = node.receiver().copy_progress();
         let is_copying = std::mem::replace(&mut self.copy_progress, copy_progress) < copy_progress;
         let serves = status.state == NodeState::Serving && table.is_placed();
@@ -109,6 +111,7 @@ impl Readiness {
             self.progress = progress;
             self.changed_at = node.now();
         }
+
         let join_delay = Duration::from_secs(node.hub().config.load().cluster_join_delay);
         let is_stalled = node.now() >= self.changed_at + STALL + join_delay;
         // Without this node's vote, the next step of a rollout could end the quorum, so that wait
@@ -189,6 +192,7 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues, has_just_stalled: bool) ->
         Some(member) if member.state != MembershipState::Active => NodeState::Draining,
         Some(_) => NodeState::Serving,
     };
+
     let now = node.clock().unix_time();
     let peers = view
         .peers
@@ -200,6 +204,7 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues, has_just_stalled: bool) ->
             last_heard: if peer.alive { now } else { UnixTime::ZERO },
             table_version: peer.metadata.table_version,
         });
+
     let connections = connection_status(node, queues);
     // In a small cluster each node gossips with all others. A lost connection shows a crash seconds
     // before gossip does.
@@ -213,6 +218,7 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues, has_just_stalled: bool) ->
         .filter(|id| *id != node.id())
         .filter(is_connected)
         .collect();
+
     NodeStatus {
         node_id: node.id(),
         incarnation: node.incarnation(),

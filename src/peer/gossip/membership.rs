@@ -137,6 +137,7 @@ impl Gossip {
             known_count: AtomicUsize::new(0),
             live_count: AtomicUsize::new(0),
         });
+
         let (view_sender, view) = watch::channel(Arc::default());
         let (done_sender, done) = watch::channel(false);
         let task = GossipTask {
@@ -317,15 +318,18 @@ impl GossipTask {
                 () = self.run_until_failure(&handle) => GossipStopReason::Failed,
                 Ok(()) = moved.changed() => GossipStopReason::AddressChanged,
             };
+
             if end == GossipStopReason::Shutdown {
                 // No cleanup is needed: other nodes detect the end.
                 let _ = timeout(Duration::from_secs(1), handle.shutdown()).await;
                 return;
             }
+
             handle.abort();
             if end == GossipStopReason::AddressChanged {
                 continue;
             }
+
             self.shared
                 .counters
                 .restarts
@@ -361,11 +365,13 @@ impl GossipTask {
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
+
         let values = self
             .shared
             .metadata
             .borrow()
             .encode(own.node_id, own.incarnation);
+
         match chitchat::spawn_chitchat(
             config,
             values,
@@ -392,6 +398,7 @@ impl GossipTask {
         let mut next_round = pin!(tick::within(Duration::ZERO));
         let mut rounds = 0;
         let mut since_seed = GOSSIP_SEED_PERIOD;
+
         loop {
             tokio::select! {
                 Ok(()) = live.changed() => self.refresh_view(handle).await,
@@ -452,17 +459,20 @@ impl GossipTask {
         } = handle
             .with_chitchat(|chitchat| take_snapshot(chitchat, &self.shared.config))
             .await;
+
         for addr in malformed {
             self.shared
                 .pool
                 .peer_errors()
                 .record(PeerError::InvalidMetadata, addr);
         }
+
         self.shared
             .known_count
             .store(known.len(), Ordering::Relaxed);
         self.shared.live_count.store(live, Ordering::Relaxed);
         *self.shared.known_nodes.lock() = known;
+
         let before = self.view.borrow().foreign_nodes;
         if view.foreign_nodes > before {
             warn!(
@@ -470,6 +480,7 @@ impl GossipTask {
                 "ignored nodes of a different cluster with the same name"
             );
         }
+
         self.view.send_if_modified(|current| {
             let is_new = **current != view;
             if is_new {
@@ -511,12 +522,14 @@ fn take_snapshot(chitchat: &Chitchat, own: &GossipConfig) -> ChitchatSnapshot {
             Err(MetadataError::Malformed) => malformed.push(id.gossip_advertise_addr),
         }
     }
+
     let is_own =
         |peer: &PeerMetadata| peer.id == own.node_id && peer.incarnation == own.incarnation;
     let cluster = peers
         .iter()
         .find(|(_, peer)| is_own(peer))
         .map_or(ClusterId(0), |(_, peer)| peer.metadata.cluster);
+
     // A process with a new address or restarted gossip appears several times for a while. A
     // duplicate node that has exited must not hide the member.
     peers.cold_sort_by_key(|(generation, peer)| {
@@ -530,6 +543,7 @@ fn take_snapshot(chitchat: &Chitchat, own: &GossipConfig) -> ChitchatSnapshot {
         }
         view.peers.insert(peer.id, peer);
     }
+
     ChitchatSnapshot {
         view,
         known: chitchat.node_states().keys().cloned().collect(),

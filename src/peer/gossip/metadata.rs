@@ -75,10 +75,12 @@ impl NodeMetadata {
                 },
             )
         };
+
         let advice = self
             .timeout_advice
             .map(|advice| format!("{}:{}", advice.bottleneck.name(), advice.timeout_ms));
         let distant = self.distant_voters.iter().map(|id| format!("{id};"));
+
         let mut values = vec![
             text(
                 "ip",
@@ -127,6 +129,7 @@ impl NodeMetadata {
                     .collect(),
             ),
         ];
+
         values.extend(self.clock_step.map(|step| text("step", step.to_string())));
         values.extend([
             text(INCARNATION, incarnation.to_string()),

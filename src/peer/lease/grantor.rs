@@ -283,6 +283,7 @@ impl LeaseGrantor {
                 None,
             );
         }
+
         let leadership = generation_and_term(&self.consensus);
         let now = self.hub.run_time();
         let mut current = self.leadership.lock();
@@ -292,6 +293,7 @@ impl LeaseGrantor {
         let Some(member) = table.current_member(request.id, request.incarnation) else {
             return (RpcResponse::UnknownMember, Some(table));
         };
+
         let current = current
             .as_mut()
             .filter(|current| current.generation_and_term == leadership);
@@ -306,8 +308,10 @@ impl LeaseGrantor {
             let reason = "the leader was just elected or lost its quorum";
             return (RpcResponse::Refused(reason.to_owned()), None);
         };
+
         leases.update_table(&table, now);
         let newer = (request.table_version != table.full_version()).then(|| Arc::clone(&table));
+
         if request.table_version.generation != table.generation {
             (RpcResponse::StaleTable, newer)
         } else if leases.grant(member, now) {
@@ -356,13 +360,16 @@ async fn run_confirmations(
     let mut round = Vec::new();
     let table = consensus.table();
     let mut pause = None;
+
     while let Some(first) = requests.recv().await {
         // The rest of the pause is only awaited now, so that its end wakes no idle leader.
         if let Some(pause) = pause.take() {
             pause.await;
         }
+
         round.push(first);
         round.extend(from_fn(|| requests.try_recv().ok()).take(CLUSTER_NODES_MAX));
+
         let (members, shortest) = {
             let table = table.borrow();
             let shortest = table
@@ -377,6 +384,7 @@ async fn run_confirmations(
             CONFIRMATIONS_PER_LEASE_LARGE
         };
         pause = Some(sleep(shortest / rounds));
+
         let is_leader = consensus.status().borrow().is_leader;
         let is_confirmed = is_leader && consensus.confirm().await.is_ok();
         for requester in round.drain(..) {

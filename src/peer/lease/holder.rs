@@ -59,6 +59,7 @@ pub(crate) async fn renew_forever(node: Arc<Node>) {
     node.threads()
         .control()
         .spawn(apply_deferred(Arc::clone(&node), leases));
+
     let mut attempts = JoinSet::new();
     let mut redundant_rounds = 0_u32;
     let mut had_lease = false;
@@ -66,6 +67,7 @@ pub(crate) async fn renew_forever(node: Arc<Node>) {
         let began = node.now();
         // Finished attempts have had their effect.
         while attempts.try_join_next().is_some() {}
+
         let paths: &[RenewalPath] = if redundant_rounds == 0 {
             &[RenewalPath::Direct]
         } else if node.hub().cluster.router.is_leased(began) {
@@ -80,6 +82,7 @@ pub(crate) async fn renew_forever(node: Arc<Node>) {
         for path in paths.iter().take(ATTEMPTS_MAX - attempts.len()) {
             attempts.spawn(renew(Arc::clone(&node), lease, *path, deferred.clone()));
         }
+
         let Some(is_granted) = await_renewal(&mut attempts, lease).await else {
             redundant_rounds = REDUNDANT_ROUNDS;
             continue;
@@ -89,12 +92,14 @@ pub(crate) async fn renew_forever(node: Arc<Node>) {
             redundant_rounds = 0;
             had_lease = true;
         }
+
         let counters = &node.hub().cluster.counters;
         increment(if is_granted {
             &counters.leases_granted
         } else {
             &counters.leases_refused
         });
+
         let took = node.now().since(began);
         // A refused request is repeated soon: there may be a new leader by then.
         let period = if is_granted { lease / 4 } else { lease / 20 };
@@ -150,14 +155,17 @@ async fn renew(
             table_version: version,
             voters_digest: voters_digest(&tables.leader_hint().voters()),
         };
+
         let Ok(Some((response, payload))) =
             timeout(lease, send_request(&node, request, path)).await
         else {
             return false;
         };
+
         if let Some(table) = tables.decode(&payload) {
             tables.receive(&table);
         }
+
         match response {
             RpcResponse::LeaseGranted {
                 lease_ns,
@@ -167,6 +175,7 @@ async fn renew(
                 if let Some(voters) = voters {
                     tables.leader_hint().set_voters(voters);
                 }
+
                 let newest = node.ownership().newest().full_version();
                 let granted = Lease {
                     requested_at,
@@ -206,6 +215,7 @@ async fn send_request(
     if leader == node.id() {
         return Some(node.handle_lease_request(request).await);
     }
+
     let timeout = node.local().lease();
     let message = RpcRequest::RenewLease(request);
     let direct = match path {
@@ -213,6 +223,7 @@ async fn send_request(
         RenewalPath::Bulk => Some(node.rpc().call_bulk(leader, &message, &[], timeout).await),
         RenewalPath::Relayed => None,
     };
+
     let reply = match direct {
         Some(Ok(reply)) => reply,
         failed => {
@@ -228,6 +239,7 @@ async fn send_request(
             reply
         }
     };
+
     if let RpcResponse::NotLeader(hint) = reply.response {
         tables.leader_hint().set_leader(leader, hint);
         return None;

@@ -25,6 +25,7 @@ pub(crate) async fn announce(node: Arc<Node>) {
     if node.local().properties().client_address.gateway_port == 0 {
         return;
     }
+
     let demand = &node.hub().pubsub.event_demand;
     let mut tables = node.ownership().subscribe();
     let mut informed: BTreeMap<NodeId, DemandNotice> = BTreeMap::new();
@@ -37,6 +38,7 @@ pub(crate) async fn announce(node: Arc<Node>) {
                     .member(*id)
                     .is_some_and(|member| member.joined_at == notice.receiver_joined_at)
         });
+
         let mut requests = JoinSet::new();
         for member in table
             .present()
@@ -49,6 +51,7 @@ pub(crate) async fn announce(node: Arc<Node>) {
             };
             requests.spawn(inform(Arc::clone(&node), member.id, notice));
         }
+
         let outcomes = requests.join_all().await;
         let must_repeat = outcomes.contains(&None);
         informed.extend(outcomes.into_iter().flatten());
@@ -56,6 +59,7 @@ pub(crate) async fn announce(node: Arc<Node>) {
             demand.set_announced();
             node.hub().cluster.wake_waiting_clients();
         }
+
         tokio::select! {
             biased;
             changed = tables.changed() => if changed.is_err() { return },

@@ -35,6 +35,7 @@ pub(crate) async fn forward(node: Arc<Node>, shared: Arc<PeerQueues>) {
     let mut tables = node.ownership().subscribe();
     let mut number = 0;
     let mut has_coalesced = false;
+
     loop {
         let outgoing = &node.hub().pubsub.forward;
         // With long queues, a pause makes the next batch larger.
@@ -42,16 +43,19 @@ pub(crate) async fn forward(node: Arc<Node>, shared: Arc<PeerQueues>) {
             && queues
                 .values()
                 .any(|queue| queue.queued_batches() >= PUBSUB_COALESCE_AFTER);
+
         tokio::select! {
             biased;
             changed = tables.changed() => {
                 if changed.is_err() {
                     return;
                 }
+
                 // A process that the cluster has declared dead joins again at once, and keeps its
                 // subscribers.
                 let has_departed = node.local().has_left() && !is_member(&node);
                 node.hub().pubsub.set_departed(has_departed, &node.hub().clients);
+
                 sync_queues(&node, &mut queues);
                 shared.set_budgets(
                     queues.iter().map(|(id, queue)| (*id, Arc::clone(&queue.byte_budget))).collect(),
@@ -66,6 +70,7 @@ pub(crate) async fn forward(node: Arc<Node>, shared: Arc<PeerQueues>) {
                 number += 1;
                 let request = RpcRequest::Publish { number, messages, scope };
                 let body = Bytes::from(message::encode(&request, &records));
+
                 for (id, queue) in &queues {
                     let is_receiver = match scope {
                         Scope::Cluster => true,
@@ -76,6 +81,7 @@ pub(crate) async fn forward(node: Arc<Node>, shared: Arc<PeerQueues>) {
                         queue.try_push(&outgoing.counts, &body, messages);
                     }
                 }
+
                 // Published messages must not starve the replication, which shares this thread.
                 yield_now().await;
             }
@@ -215,6 +221,7 @@ pub(crate) fn receive(
         .map_or(0, |bytes| u64::from_le_bytes(*bytes));
     let is_accepted = filter.accept(&hub.cluster.router.view().table, from, number)
         && hub.pubsub.forward.receive(spread, scope, records);
+
     let counts = &hub.pubsub.forward.counts;
     let count = if is_accepted {
         &counts.received

@@ -201,6 +201,9 @@ async fn differences(
     let streams = node.streams();
     let seed = digest_seed(node.id(), node.incarnation());
     let in_sync = slots.intersection(&attached_slots(node, replica));
+
+    // The checksums of a slot are comparable only if it does not change in between, so its last
+    // change is noted first.
     let before: Vec<(Slot, u64)> = in_sync
         .iter()
         .filter_map(|slot| Some((slot, last_change(node, slot)?)))
@@ -211,6 +214,9 @@ async fn differences(
             .filter(|(slot, changeset)| last_change(node, *slot) == Some(*changeset));
         unchanged.map(|(slot, _)| *slot).collect()
     };
+
+    // Changes that are still on their way would show as differences, so the replica must have
+    // applied them before it computes its checksums.
     let mut positions = vec![0; node.hub().keyspace.shards()];
     for (slot, changeset) in &before {
         let position = &mut positions[node.hub().keyspace.shard_map().shard_of(*slot)];
@@ -222,6 +228,7 @@ async fn differences(
     if slots.is_empty() || !streams.has_applied(replica, &positions) {
         return BTreeMap::new();
     }
+
     let request = RpcRequest::Checksums {
         slots: slots.to_ranges(),
         seed,
@@ -230,6 +237,7 @@ async fn differences(
         .rpc()
         .call(replica.id, &request, &[], RESPONSE_TIMEOUT)
         .await;
+
     // Without a response, the replica may have done its work all the same, and only the own
     // checksums tell the cost.
     let own = checksums(node.hub(), slots, seed).await;
@@ -351,6 +359,8 @@ impl<'a> KeySampler<'a> {
             .into_iter()
             .map(|suspect| (suspect.name, Arc::default()))
             .collect();
+
+        // A write explains a difference, so the keys are watched before they are compared.
         for (name, flag) in &flags {
             with_db(hub, self.slot, |db| {
                 db.observers_mut().watch(name, Arc::clone(flag))
@@ -365,12 +375,14 @@ impl<'a> KeySampler<'a> {
                 .cloned()
                 .collect()
         };
+
         let first = self.differences(at_rest()).await;
         let mut second = Vec::new();
         if first.iter().any(|difference| is_at_rest(&difference.name)) {
             sleep(2 * self.node.local().patience()).await;
             second = self.differences(at_rest()).await;
         }
+
         for (name, flag) in &flags {
             with_db(hub, self.slot, |db| db.observers_mut().unwatch(name, flag)).await;
         }

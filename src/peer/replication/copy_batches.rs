@@ -105,10 +105,13 @@ impl CopyBatches {
             has_unknown_copy,
             result,
         } = batch;
-        // Needless candidates would keep other replicas from copying them.
+
+        // No other replica gets the candidates of a running batch. So if only some of them have
+        // fitted, the size of the next batch follows their number.
         if std::mem::take(&mut self.current) != slots {
             self.slots_max = Some(slots.len());
         }
+
         if has_unknown_copy && result.is_ok() && self.may_log(now) {
             tracing::info!(
                 "node {} gets some slots anew, because it is not certain what it has missed: \
@@ -120,6 +123,8 @@ impl CopyBatches {
         match result {
             Ok(()) => self.slots_max = self.slots_max.map(|max| (2 * max).min(BATCH_SLOTS_MAX)),
             Err(TransferError::Outdated) => self.next_at = now + RETRY,
+            // A smaller batch may still succeed, as at a node with little room. So only the failure
+            // of a single slot causes the long pause.
             Err(error) if slots.len() > 1 => {
                 tracing::debug!(
                     "cannot copy {} slots to node {}: {error}",
@@ -203,11 +208,14 @@ async fn copy_batch(node: &Node, to: NodeProcess, candidates: SlotSet) -> EndedB
         slots.insert(slot);
     }
 
+    // If the journals cover all slots that have keys, the node gets only the differences, and is
+    // not asked for room.
     let bytes = if needs_room {
         keyspace.slots_bytes(slots.iter())
     } else {
         0
     };
+
     let copying = async {
         FirstCopy::begin(node, to, slots.clone(), bytes)
             .await?

@@ -113,6 +113,7 @@ impl<'a> FirstCopy<'a> {
         // Some slots may have joined the stream during the wait for the turn.
         let slots = slots.without(&streams.slots(to));
         let list: Vec<Slot> = slots.iter().collect();
+
         let deadline = node.run_time() + BEGIN_TIMEOUT;
         let export = loop {
             let is_open = streams.attachment(to).is_some();
@@ -121,6 +122,7 @@ impl<'a> FirstCopy<'a> {
             if is_ready && let Some(export) = SlotExport::begin(&node.hub().keyspace, &list) {
                 break export;
             }
+
             if !is_current(node, to, &slots, &table) {
                 return Err(TransferError::Outdated);
             }
@@ -133,6 +135,7 @@ impl<'a> FirstCopy<'a> {
             }
             sleep(RETRY).await;
         };
+
         let mut copy = Self {
             node,
             to,
@@ -152,6 +155,9 @@ impl<'a> FirstCopy<'a> {
         };
         copy.export
             .defer_long_strings(node.hub().keyspace.backlog_bytes_max() / DEFERRED_SHARE);
+
+        // Once the node is prepared, only this copy changes the slots there. So the differences are
+        // found after that.
         copy.prepare(bytes).await?;
         copy.send_differences().await?;
         Ok(copy)
@@ -239,6 +245,7 @@ impl<'a> FirstCopy<'a> {
         let bytes_before = self.sent_bytes;
         let mut smallest = u64::MAX;
         let mut stalled = 0;
+
         while stalled < STALLED_ROUNDS_MAX {
             let before = self.sent_bytes;
             self.send_round().await?;
@@ -255,6 +262,7 @@ impl<'a> FirstCopy<'a> {
                 return Ok(None);
             }
         }
+
         let took = self.node.clock().mono_time().since(began);
         let share = smallest as f64 / (self.sent_bytes - bytes_before).max(1) as f64;
         Ok(Some(took.mul_f64(share)))
@@ -450,6 +458,7 @@ impl<'a> FirstCopy<'a> {
                 if streams.hold(self.to, &slots, shard, hand_to_log) {
                     break;
                 }
+
                 // Otherwise, busy clients would leave too many changes after each round.
                 if pause.is_none() {
                     pause = Pause::begin(self.node.ownership(), &slots);
@@ -458,9 +467,11 @@ impl<'a> FirstCopy<'a> {
                 self.send_round().await?;
             }
         }
+
         // The log has all further changes, so clients need not wait for the rest.
         drop(pause);
         self.send_rest().await?;
+
         // The number is read before the request. A replica that is attached anew in between may
         // drop the copy, and `join` must check that.
         let attachment = streams.attachment(self.to);
@@ -472,6 +483,7 @@ impl<'a> FirstCopy<'a> {
             RpcResponse::CopyCompleted { missing } => streams.repair(self.to, &missing),
             other => return Err(other.into()),
         }
+
         loop {
             self.has_joined =
                 streams.join(self.to, attachment, &self.slots, || self.check_current())?;

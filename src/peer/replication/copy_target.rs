@@ -84,6 +84,7 @@ impl IncomingCopy {
         if sequence != self.messages {
             return Err("records of the copy are missing".into());
         }
+
         let primary_ms = self.clock.wall_ms(sent, self.hub.clock.boot_time());
         self.incoming
             .set_clock_offset(primary_ms, self.hub.clock.wall_ms());
@@ -100,6 +101,7 @@ impl IncomingCopy {
             .process
             .resident
             .count_incoming(&self.hub.keyspace, records.len());
+
         let mut rest = records;
         while !rest.is_empty() {
             // Values that arrive plain may fit only after a training. That takes about 0.2 s.
@@ -108,6 +110,7 @@ impl IncomingCopy {
             }
             wait_for_shards(&self.hub.keyspace, self.shards).await;
             self.check_current()?;
+
             match self
                 .incoming
                 .apply(&self.hub.keyspace, rest, self.hub.clock.wall_ms())
@@ -122,6 +125,7 @@ impl IncomingCopy {
             }
             yield_to_others().await;
         }
+
         self.messages += 1;
         Ok(())
     }

@@ -47,6 +47,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         let table = Arc::clone(&tables.borrow_and_update());
         let delay = Duration::from_secs(node.hub().config.load().cluster_join_delay);
         ages.update(&table, delay, node.now());
+
         let own = table
             .current_member(node.id(), node.incarnation())
             .filter(|_| table.is_placed());
@@ -56,6 +57,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             .unwrap_or_default();
         // A failed attempt is repeated, and newcomers become known, without a new table.
         let is_pending = !hand_overs.is_empty() || !table.migrations().is_empty();
+
         for (to, slots) in hand_overs {
             // A slot that is not served, for example during the pause of a copy, cannot be paused
             // and would fail the attempt for all others.
@@ -71,6 +73,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 .await;
             }
         }
+
         tokio::select! {
             biased;
             changed = tables.changed() => if changed.is_err() { return },
@@ -99,9 +102,12 @@ pub(crate) async fn give_back(node: Arc<Node>) {
     let mut changes = node.ownership().subscribe_to_changes();
     let NodeProcess { id, incarnation } = node.process();
     loop {
+        // The signal is cleared before the state is read, so that a change in between ends the wait
+        // below.
         changes.mark_unchanged();
         let withheld = node.ownership().withheld();
         let table = node.ownership().table();
+
         // A member that is stopping may take no slot over any more. The slot would return with its
         // absence, and start empty.
         let staying = table.present().filter(|member| !member.is_restarting());
@@ -117,6 +123,7 @@ pub(crate) async fn give_back(node: Arc<Node>) {
             }
             continue;
         };
+
         let slots = table.in_sync_slots(to).intersection(&withheld);
         let change = TableChange::HandOver {
             id,
@@ -125,6 +132,7 @@ pub(crate) async fn give_back(node: Arc<Node>) {
             slots: slots.to_ranges(),
             known: table.version,
         };
+
         if let Ok(version) = node.tables().submit(change).await {
             tracing::warn!(
                 "gave {} back to node {}, because this node had lost its copy before it took over",
@@ -250,6 +258,7 @@ impl HandOver<'_> {
             slots: self.slots.to_ranges(),
             known,
         };
+
         let ownership = self.node.ownership();
         let tables = self.node.tables();
         // Any later decision on a slot voids the proposal for it.
@@ -260,6 +269,7 @@ impl HandOver<'_> {
         // Without this, the loss of the slots would count as a failover, and close the connections
         // with held replies.
         ownership.note_replicated(&self.slots);
+
         // This loop has no timeout. A proposal without a response may still be accepted, and two
         // nodes would serve the slots if the pause ended before that is known.
         while is_open(&ownership.table()) {
@@ -270,6 +280,7 @@ impl HandOver<'_> {
                 Err(SubmitError::NoLeader) => sleep(RETRY).await,
             }
         }
+
         let has_arrived = self
             .slots
             .is_subset(&ownership.table().owned_slots(self.to.id));

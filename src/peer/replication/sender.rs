@@ -134,6 +134,7 @@ impl Sender<'_> {
             self.payload = Vec::new();
             shards |= self.shards;
         }
+
         let has_gathered = has_paused || now >= self.sealed_at + GATHER;
         if signal.is_urgent() || signal.has_changes() && (has_gathered || has_reads) {
             self.sealed_at = now;

@@ -244,12 +244,14 @@ impl SlotOwnership {
         if !is_successor(&table, &state.view.table, self.known_cluster) {
             return false;
         }
+
         self.hub
             .settings_installer
             .install(&self.hub, &state.view.table, &table);
         self.hub.choose_sentinel_master(&table);
         let router = &self.hub.cluster.router;
         let view = Arc::new(RoutingView::new(Arc::clone(&table), self.process.id));
+
         // The keys of a stopped node stay as they are, because its snapshot is being saved. It only
         // redirects clients.
         if router.is_stopped() {
@@ -259,9 +261,11 @@ impl SlotOwnership {
             self.hub.cluster.wake_waiting_clients();
             return true;
         }
+
         let earlier = Arc::clone(&state.view.table);
         state.eviction_delay.follow(&earlier, &table);
         self.drop_flushed_copies(&mut state);
+
         let lost = self.revoke(&mut state, &table);
         // Commands in the lost slots must end before the new view redirects clients to the next
         // owner.
@@ -271,6 +275,7 @@ impl SlotOwnership {
         if !lost.is_subset(&state.replicated) {
             self.hub.replication.record_failover();
         }
+
         // DBSIZE and SCAN must not show stale keys until they are purged.
         self.hub.keyspace.hide_slots(lost.iter());
         if !lost.is_empty() {
@@ -283,6 +288,7 @@ impl SlotOwnership {
                 .keyspace
                 .forget_fill_leases(|slot| lost.contains(slot));
         }
+
         router.set_has_paused_slots(!state.paused.is_empty());
         router.install_view(Arc::clone(&view));
         self.hub
@@ -292,6 +298,7 @@ impl SlotOwnership {
         for dead in table.deaths_since(&before.table) {
             self.hub.cluster.fences.close(dead, self.process);
         }
+
         // The copies are adjusted first, because `acquire` takes each complete one for the keys of
         // its slot.
         self.carry_copies_over(&mut state, &before.table, &lost);
@@ -299,9 +306,11 @@ impl SlotOwnership {
         router.serve(&self.acquire(&mut state));
         self.end_restore(&mut state);
         self.publish_copies(&mut state);
+
         if !state.dirty.is_empty() {
             self.has_dirty_slots.notify_one();
         }
+
         self.table.send_replace(table);
         drop(state);
         self.hub.cluster.wake_waiting_clients();
@@ -340,9 +349,11 @@ impl SlotOwnership {
         if self.hub.cluster.router.is_stopped() {
             return SlotSet::default();
         }
+
         let view = Arc::clone(&state.view);
         let mut ready = SlotSet::default();
         let busy = state.dirty.union(&self.claims.read(&state.copies));
+
         // The withheld slots are determined again below. Those that have another owner now were
         // given back.
         let given_back =
@@ -353,6 +364,7 @@ impl SlotOwnership {
             .states
             .slots(|copy| copy == LocalCopy::GivenBack);
         let complete = state.copies.states.slots(LocalCopy::is_complete);
+
         let mut arrived = Vec::new();
         // A table that lists an earlier process of this node gives it nothing to serve, unless it
         // has that one's snapshot.
@@ -372,6 +384,7 @@ impl SlotOwnership {
                         state.withheld.insert(slot);
                         continue;
                     }
+
                     // Stale keys must be purged first, and a claim may be in the middle of an
                     // atomic batch. The end of either calls this function again.
                     if busy.contains(slot) {
@@ -383,6 +396,7 @@ impl SlotOwnership {
                 }
             }
         }
+
         self.apply(
             state,
             &arrived.iter().map(|(slot, _)| *slot).collect(),
@@ -396,11 +410,13 @@ impl SlotOwnership {
                 taken.insert(slot);
             }
         }
+
         // With replicas, the keys stay hidden until `serve_logged`, so that none is evicted before
         // the log has begun. The replicas would keep such a key, and a later DEL would find nothing
         // to log.
         let shown = taken.intersection(&complete).without(&state.unlogged.all);
         self.hub.keyspace.show_slots(shown.iter());
+
         ready
             .union(&taken)
             .without(&state.paused)

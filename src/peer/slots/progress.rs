@@ -38,6 +38,7 @@ pub async fn report(
     let Some(own) = saved.table.member(saved.id) else {
         return;
     };
+
     let (_identity, identity) = watch::channel(Identity {
         cluster_name: config.cluster_name.clone(),
         node_id: saved.id,
@@ -58,6 +59,7 @@ pub async fn report(
         hub.clock.clone(),
         threads,
     );
+
     // An invalid seed fails the start of the node, with an error.
     let seeds = config
         .seeds
@@ -70,11 +72,13 @@ pub async fn report(
         has_joined,
         hub.clock.clone(),
     );
+
     loop {
         let mut addresses: BTreeSet<SocketAddr> =
             seeds.addresses().borrow().iter().copied().collect();
         addresses.extend(saved.table.members.iter().map(|member| member.peer_address));
         addresses.remove(&config.peer_address);
+
         let report = message::encode(&RpcRequest::Progress(progress(hub)), &[]);
         for address in addresses {
             // A connection replaces the last one of its class, and a stopped node still votes over

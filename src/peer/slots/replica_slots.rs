@@ -44,6 +44,7 @@ impl SlotOwnership {
                 }
             }
         }
+
         let owned = table.owned_slots(id);
         let in_sync = table.in_sync_slots(id);
         // A recovery may continue from an older table, which does not know all later owners and
@@ -55,12 +56,14 @@ impl SlotOwnership {
             unchanged = unchanged.intersection(&is_agreed);
             continued = continued.intersection(&is_agreed);
         }
+
         // Only the owner and the in-sync members are known to have the keys with which the new
         // epoch begins.
         let continued = continued.intersection(&owned.union(&in_sync));
         self.hub
             .keyspace
             .set_replica_slots(lost.intersection(&continued).iter(), true);
+
         let facts = [
             &unchanged.without(lost),
             &continued,
@@ -81,6 +84,7 @@ impl SlotOwnership {
                 })
             },
         );
+
         self.purge_needless(state);
     }
 
@@ -258,6 +262,7 @@ impl SlotOwnership {
         let keyspace = &self.hub.keyspace;
         let copies = &state.copies;
         let stored = copies.states.slots(LocalCopy::is_stored);
+
         // The mean size of a hash slot says nothing about a database.
         let databases_bytes = keyspace.all_databases_bytes();
         let missing = copies
@@ -271,6 +276,7 @@ impl SlotOwnership {
         let planned_bytes = keyspace.counted_bytes().saturating_sub(databases_bytes)
             / held.len().max(1) as u64
             * missing;
+
         let budget = keyspace.ledger.budget();
         if budget.admits_copy(
             growth_bytes.try_into().unwrap_or(i64::MAX),
@@ -278,6 +284,7 @@ impl SlotOwnership {
         ) {
             return true;
         }
+
         keyspace.require_compression();
         // Without eviction, no wait makes room for the copy.
         if keyspace.evicts()
@@ -288,8 +295,10 @@ impl SlotOwnership {
         {
             return true;
         }
+
         let needless = SlotSet::all().without(slots).without(&state.copies.planned);
         self.apply(&mut state, &needless, LocalEvent::Purge);
+
         let table = &state.view.table;
         let mut due = table.slots_due_to(self.process.id);
         if self.hub.cluster.status().has_first_share() {

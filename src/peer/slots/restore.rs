@@ -22,9 +22,11 @@ impl SlotOwnership {
         if router.is_stopped() {
             return;
         }
+
         router.set_stopped();
         self.stop_serving(&SlotSet::all());
         self.drop_flushed_copies(&mut state);
+
         let table = Arc::clone(&state.view.table);
         let owned = table.owned_slots(self.process.id);
         let copies = &state.copies;
@@ -43,11 +45,13 @@ impl SlotOwnership {
             complete: complete.union(&self.replicated_slots(&state)).to_ranges(),
             outdated: others.without(&complete).union(&state.withheld).to_ranges(),
         };
+
         state.copies = Copies::default();
         state.unlogged = Default::default();
         state.withheld = SlotSet::default();
         self.publish_copies(&mut state);
         drop(state);
+
         self.hub.cluster.wake_waiting_clients();
         self.loss_notifier().notify_lost(&SlotSet::all());
         self.stopped.send_replace(Some((node, slots)));
@@ -97,6 +101,7 @@ impl SlotOwnership {
         let owned = saved.table.owned_slots(saved.id);
         let is_own = saved.id == self.process.id && saved.incarnation < self.process.incarnation;
         let is_restored = is_own && self.install(Arc::new(saved.table.clone()));
+
         let mut state = self.state.lock();
         let others = if is_restored {
             SlotSet::all().without(&owned)
@@ -110,6 +115,7 @@ impl SlotOwnership {
         if !is_restored {
             return;
         }
+
         state.predecessor = Some(saved.incarnation);
         // The keys of its own slots come from the snapshot, and not from copies.
         state.unannounced_losses = SlotSet::default();
@@ -118,6 +124,7 @@ impl SlotOwnership {
             state.epochs[usize::from(slot.number())] = 0;
             state.unlogged.all.remove(slot);
         }
+
         // The table that lists this process may have any copy in sync, and commands run before the
         // streams know of it.
         let unreplicated = owned
@@ -127,6 +134,7 @@ impl SlotOwnership {
         self.hub
             .replication
             .note_writes(|slot| unreplicated.contains(slot));
+
         let complete = SlotSet::from_ranges(&saved.complete).intersection(&others);
         let outdated = SlotSet::from_ranges(&saved.outdated).intersection(&others);
         self.make_replica_slots(

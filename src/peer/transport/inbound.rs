@@ -84,6 +84,7 @@ async fn handle_connection(
             greeted = greeting => greeted.unwrap_or(Err(PeerError::HandshakeTimeout.into()))?,
             _ = displaced => return Err(PeerError::TooManyConnections.into()),
         };
+
         // An admission identifies processes itself, so two nodes would ask each other without end.
         if session.peer.dialed_addr.port() == IDENTIFY_PORT {
             return Ok(());
@@ -91,15 +92,18 @@ async fn handle_connection(
         if !handler.admits(&session.peer).await {
             return Err(PeerError::DuplicateNode.into());
         }
+
         if let Some(place) = session.link_place {
             let noise = session.sender.into_session(session.receiver)?;
             place.send(into_link(&inner, noise, session.peer.process())?);
             return Ok(());
         }
+
         let inner = Arc::clone(&inner);
         if !session.peer.class.carries_client_data() {
             return session.run_while_allowed(&inner, handler).await;
         }
+
         let thread = match session.peer.class {
             LinkClass::Replication(sender) => inner.threads.applying(session.peer.node_id, sender),
             _ => inner.threads.receiving(session.peer.node_id),
@@ -118,6 +122,7 @@ async fn handle_connection(
         };
         run_on(&thread, moved).await
     };
+
     let end = tokio::select! {
         served = serving => match served {
             Ok(()) => return,
@@ -125,6 +130,7 @@ async fn handle_connection(
         },
         _ = closed.wait_for(|is_closed| *is_closed) => return,
     };
+
     debug!(%from, "connection of a peer ended: {end}");
     if let DisconnectReason::PeerError(error) = end {
         inner.peer_errors.record(error, from);
@@ -149,11 +155,13 @@ async fn accept_handshake(
     let secret = inner.secret.borrow().clone();
     let (mut sender, mut receiver) =
         noise::respond(socket, &secret, inner.traffic(LinkClass::Control)).await?;
+
     let message = receiver.receive().await?;
     if message.kind != MessageKind::Hello {
         return Err(PeerError::Malformed.into());
     }
     let peer = PeerHello::decode(&message.body)?;
+
     // A gateway sends no request before the hello, so it knows that none was executed if the link
     // ends here.
     let link_place = match peer.class {
@@ -164,6 +172,7 @@ async fn accept_handshake(
         ),
         _ => None,
     };
+
     let mut identity = inner.identity.clone();
     let own = identity.borrow_and_update().clone();
     // Rejected peers get the hello, too, so that they can report the reason.
@@ -176,6 +185,7 @@ async fn accept_handshake(
         .await?;
     sender.flush().await?;
     own.check_peer(&peer)?;
+
     receiver.set_class(peer.class);
     let traffic = inner.traffic(peer.class);
     sender.set_traffic(traffic.clone());
@@ -328,6 +338,7 @@ impl InboundReader<'_> {
         let Ok(permit) = self.byte_budget.clone().try_acquire_many_owned(cost) else {
             return self.reply(MessageKind::Busy, id).await;
         };
+
         let serving = self.handler.call(&self.peer, body);
         let replies = self.replies.clone();
         let unsent = self.unsent.clone();
@@ -340,6 +351,7 @@ impl InboundReader<'_> {
                 kind = MessageKind::Busy;
                 body = Vec::new();
             }
+
             let _queued = unsent.queue(body.len());
             // After the end of the connection no peer waits for the reply.
             let _ = replies
@@ -403,6 +415,7 @@ async fn write_replies(
                 sender.send(MessageKind::Hello, 0, &own.hello(class, own.peer_addr).encode()).await?;
             }
         }
+
         while !sender.is_full()
             && let Ok(reply) = queue.try_recv()
         {

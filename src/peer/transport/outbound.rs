@@ -77,6 +77,7 @@ async fn connect_while_needed(
         let Some(first) = first else {
             return;
         };
+
         let (to, class) = key;
         let connecting = dial(inner, to, class);
         let connected = timeout(PEER_HANDSHAKE, connecting);
@@ -100,6 +101,7 @@ async fn connect_while_needed(
                 end
             }
         };
+
         if let DisconnectReason::PeerError(error) = end {
             inner.peer_errors.record(error, key.0);
         } else if matches!(
@@ -108,6 +110,7 @@ async fn connect_while_needed(
         ) {
             continue;
         }
+
         debug!(to = %key.0, class = ?key.1, "connection ended: {end}");
         fail_during_backoff(queue, &end, backoff, retry).await;
         backoff = (backoff * 2).min(*PEER_BACKOFF.end());
@@ -216,6 +219,7 @@ pub(crate) async fn identify(inner: &Arc<PoolState>, to: SocketAddr) -> Occupant
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Occupant::None,
         _ => return Occupant::Unknown,
     };
+
     let greeting = greet(
         inner,
         socket,
@@ -252,16 +256,19 @@ async fn greet(
     let halves = noise::initiate(socket, &secret, class, inner.traffic(class)).await?;
     inner.failed_addresses.lock().remove(&to);
     let (mut sender, mut receiver) = halves;
+
     let mut identity = inner.identity.clone();
     let hello = identity.borrow_and_update().hello(class, to).encode();
     sender.send(MessageKind::Hello, 0, &hello).await?;
     sender.flush().await?;
+
     let message = receiver.receive().await?;
     if message.kind != MessageKind::Hello {
         return Err(PeerError::Malformed.into());
     }
     let peer = PeerHello::decode(&message.body)?;
     identity.borrow().check_peer(&peer)?;
+
     Ok(OutboundConnection {
         inner,
         peer,
@@ -322,12 +329,14 @@ impl OutboundConnection<'_> {
             sender: self.sender,
             next_id: 1,
         };
+
         let end = tokio::select! {
             Err(end) = sending.run(first, queue, self.identity.clone()) => end,
             Err(end) = receive(self.receiver, &shared, self.inner, self.peer) => end,
             end = monitor_liveness(&shared, &self.inner.clock, &has_received, &has_lasted) => end,
             end = self.inner.wait_for_revocation(|secret| secret.sends(&key)) => end,
         };
+
         for (_, reply) in shared.pending.lock().drain() {
             let _ = reply.send(Err(LinkError::Lost));
         }
@@ -359,6 +368,7 @@ impl OutboundWriter<'_> {
                 self.send(message).await?;
             }
             self.sender.flush().await?;
+
             tokio::select! {
                 biased;
                 message = queue.recv() => match message {
@@ -384,6 +394,7 @@ impl OutboundWriter<'_> {
             message.fail(LinkError::WrongNode(self.peer_id));
             return Ok(());
         }
+
         let QueuedMessage {
             kind,
             body,
@@ -400,6 +411,7 @@ impl OutboundWriter<'_> {
                 None => return Ok(()),
             }
         }
+
         self.shared.is_used.store(true, Ordering::Relaxed);
         self.sender.send(kind, id, &body).await?;
         if let Some(sender) = reply {
@@ -453,6 +465,7 @@ async fn receive(
                 return Err(PeerError::Malformed.into());
             }
         };
+
         // A reply without a waiting sender is dropped.
         if let Some(reply) = shared.pending.lock().remove(&message.id) {
             let _ = reply.send(outcome);
@@ -477,6 +490,7 @@ async fn monitor_liveness(
     let mut idle = Duration::ZERO;
     let mut passed = PEER_TICK;
     sleep(passed).await;
+
     loop {
         let is_waiting = {
             let mut pending = shared.pending.lock();
@@ -490,6 +504,7 @@ async fn monitor_liveness(
         } else {
             idle + passed
         };
+
         quiet += passed;
         let is_probe_due = quiet > PEER_PROBE_AFTER;
         if has_received.swap(false, Ordering::Relaxed) {
@@ -501,12 +516,14 @@ async fn monitor_liveness(
             silent += PEER_TICK;
             shared.ping.notify_one();
         }
+
         if silent >= PEER_PROBE_TIMEOUT {
             return PeerError::Unresponsive.into();
         }
         if idle >= PEER_IDLE {
             return DisconnectReason::Idle;
         }
+
         passed = next_tick(clock, PEER_TICK).await;
     }
 }

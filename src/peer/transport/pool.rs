@@ -157,6 +157,7 @@ impl ConnectionPool {
             .acquire_many_owned(cost(&body))
             .await
             .map_err(|_| LinkError::Closed)?;
+
         let (reply, replied) = oneshot::channel();
         let message = QueuedMessage {
             kind,
@@ -165,6 +166,7 @@ impl ConnectionPool {
             reply: Some(reply),
             _permit: permit,
         };
+
         if let Err(unsent) = queue.send(message).await {
             // The task has just ended because it was idle. The next one sends the message.
             let (queue, _) = self.queue_to(to)?;
@@ -290,6 +292,7 @@ impl ConnectionPool {
         if *self.inner.closed.borrow() {
             return Err(LinkError::Closed);
         }
+
         let key = (to.addr, to.class);
         let mut outgoing = self.inner.outgoing.lock();
         if let Some(outbound) = outgoing
@@ -298,6 +301,7 @@ impl ConnectionPool {
         {
             return Ok((outbound.queue.clone(), outbound.byte_budget.clone()));
         }
+
         if outgoing.len() >= PEER_OUTBOUND_MAX {
             return Err(LinkError::Full);
         }
@@ -311,6 +315,7 @@ impl ConnectionPool {
         };
         outgoing.insert(key, outbound);
         drop(outgoing);
+
         let thread = match to.node {
             Some(node) if to.class.carries_client_data() => self.threads().sending(node),
             _ => self.threads().raft(),

@@ -20,9 +20,12 @@ const OUT_OF_MEMORY: Duration = Duration::from_secs(10);
 impl InSyncSets {
     /// Copies slots to replicas that should have them.
     pub(super) fn start_copies(&mut self) {
+        // Until the slots are placed, the plan rests on targets that do not reflect the present
+        // members.
         if !self.table.is_placed() {
             return;
         }
+
         let hub = self.node.hub();
         let streams = self.node.streams();
         // A slot can have only one export at a time, so its copies to several replicas take turns.
@@ -30,6 +33,7 @@ impl InSyncSets {
         for replica in self.replicas.values_mut() {
             replica.batches.cancel_unless(&replica.joins);
             free = free.without(replica.batches.current());
+
             // The plan must not go back to a full node while a long copy to another one runs.
             if !replica.batches.current().database_part().is_empty() {
                 for (_, until) in self
@@ -47,11 +51,13 @@ impl InSyncSets {
             if self.copies.len() >= COPIES_MAX || replica.is_stalled() {
                 continue;
             }
+
             let missing = replica
                 .joins
                 .without(&streams.slots(process))
                 .intersection(&replica.states.slots(CopyState::may_be_replaced));
             let mut missing = missing.intersection(&free);
+
             // Copies come before balance. But a full node may accept only the slots that it should
             // own, and each refusal delays the next copy.
             if missing.intersects(&at_risk) && !self.out_of_memory.contains_key(&process.id) {
@@ -61,6 +67,7 @@ impl InSyncSets {
             if missing.intersects(&due) {
                 missing = missing.intersection(&due);
             }
+
             let Some(slots) = replica.batches.begin(&missing, hub.clock.mono_time()) else {
                 continue;
             };

@@ -67,6 +67,7 @@ impl InSyncSets {
         else {
             return;
         };
+
         let streams = self.node.streams();
         // `taken_over` scans all slots, and only inherited copies depend on its result.
         let has_inherited = self
@@ -78,6 +79,7 @@ impl InSyncSets {
         } else {
             SlotSet::default()
         };
+
         let mut detached = SlotSet::default();
         let mut added = SlotSet::default();
         for (process, replica) in &mut self.replicas {
@@ -92,6 +94,9 @@ impl InSyncSets {
                 .slots_where(|range| range.epoch > joined_at)
                 .intersection(&unlogged.continued);
             let attached = streams.slots(*process).union(&continued);
+
+            // A member that has announced a restart still takes changes for a while. So while it is
+            // present, it counts as stopped only if its stream has stalled.
             let is_stalled = || streams.is_stalled(*process, self.node.limits().stall);
             let liveness = match member {
                 Some(member) if !member.is_restarting() => Liveness::Running,
@@ -100,6 +105,9 @@ impl InSyncSets {
                 // although its snapshot is valid.
                 _ => Liveness::Stopped,
             };
+
+            // A copy may lack writes from before its detachment, which no command has noted. So the
+            // newly detached slots are collected for the check of the logs below.
             let before = replica.states.slots(CopyState::is_detached);
             replica.apply_by(
                 streams,
@@ -116,6 +124,7 @@ impl InSyncSets {
             detached = detached.union(&after);
             added = added.union(&after.without(&before));
         }
+
         let hub = self.node.hub();
         // Commands note their writes from here on, and the logs show the earlier ones. In the other
         // order, a write between the two steps would be in neither.
@@ -134,10 +143,15 @@ impl InSyncSets {
         let hub = self.node.hub();
         let streams = self.node.streams();
         for (&process, replica) in &mut self.replicas {
+            // `MISSED_SLOTS_MAX` applies to one detachment, so the count ends with the last
+            // detached copy.
             if !replica.states.any(CopyState::is_detached) {
                 replica.missed_slots = 0;
                 continue;
             }
+
+            // A member that has stopped reports no copies, although its snapshot has them. So a
+            // stop is handled before the next step could take it for a loss.
             if self
                 .table
                 .current_member(process.id, process.incarnation)
@@ -146,10 +160,12 @@ impl InSyncSets {
                 replica.apply_to_all(streams, CopyEvent::Stop);
                 continue;
             }
-            let is_cut = self.table.is_path_broken(self.node.id(), process.id);
+
             // A copy behind a broken path can never be compared, and would block each hand-over of
             // its slots. A resumed slot that has left the stream was lost by the member, or its
-            // changesets were dropped.
+            // changesets were dropped. Both are given up first, so that the next steps neither
+            // resume nor compare them.
+            let is_cut = self.table.is_path_broken(self.node.id(), process.id);
             let lost = if is_cut {
                 SlotSet::all()
             } else {
@@ -159,6 +175,9 @@ impl InSyncSets {
                     .without(&streams.slots(process))
             };
             replica.apply(streams, &lost, CopyEvent::Loss);
+
+            // A comparison repairs a copy through the log, so the stream must have its slot first.
+            // A copy that is about to leave would be compared in vain.
             let waiting = replica
                 .states
                 .slots(|state| state == CopyState::Detached)
@@ -170,12 +189,19 @@ impl InSyncSets {
                 streams.adopt(&slots, &[(process, slots.clone())]);
                 replica.apply(streams, &slots, CopyEvent::Resume);
             }
+
             // A write from before the log is in no changeset, so later changes would be applied to
-            // an outdated copy. Each such write is noted by now, because `adopt` has held its
-            // shard. The stream opens on this thread, so it has sent no changeset of these slots
-            // yet.
+            // an outdated copy. The check follows `adopt`, which has held each shard, so each such
+            // write is noted by now. It is still in time, because the stream opens on this thread,
+            // and so has sent no changeset of these slots yet.
             replica.note_writes(streams, &hub.replication.missed());
+
+            // These writes may have exceeded `MISSED_SLOTS_MAX`, or a new plan may have dropped a
+            // copy. So copies that are resumed already may be about to leave, too.
             replica.apply(streams, &replica.ending_slots(), CopyEvent::Suspend);
+
+            // The comparison comes last, so that it takes only the copies that are still resumed.
+            // Its result applies to all slots in `Comparing`, so a replica has one at a time.
             if !replica.is_comparing
                 && replica.states.any(CopyState::is_resumed)
                 && !replica.is_stalled()
@@ -204,6 +230,7 @@ impl InSyncSets {
             return;
         };
         replica.is_comparing = false;
+
         // These may be fewer than the task has compared, because the comparison of some may be
         // void.
         let slots = replica.states.slots(|state| state == CopyState::Comparing);
@@ -217,12 +244,14 @@ impl InSyncSets {
                 return replica.apply_to_all(streams, CopyEvent::EndComparison { is_equal: false });
             }
         }
+
         replica.failed_comparisons = 0;
         replica.apply(
             streams,
             unrepaired.as_ref().unwrap_or(&slots),
             CopyEvent::Loss,
         );
+
         // A write may have missed a copy since the last step. One that follows this check is in the
         // log of the resumed stream, and its reply waits for that.
         replica.note_writes(streams, &self.node.hub().replication.missed());
@@ -230,6 +259,7 @@ impl InSyncSets {
         replica.apply_by(streams, [&equal], |[is_equal]| {
             Some(CopyEvent::EndComparison { is_equal })
         });
+
         // The next step ends the detachment, which releases the waiting replies. They must wait for
         // these copies by then (R7).
         self.update_counted();

@@ -252,12 +252,14 @@ impl InSyncSets {
         if table.full_version() == self.table.full_version() {
             return false;
         }
+
         let before = std::mem::replace(&mut self.table, Arc::clone(&table));
         let id = self.node.id();
         let owned = table
             .current_member(id, self.node.incarnation())
             .map(|_| table.owned_slots(id))
             .unwrap_or_default();
+
         let is_recovery = table.generation != before.generation;
         // This task does not see every table, so a slot may have left and returned. Only its epoch
         // shows that. A recovery may go back to an older table, so all slots count as changed then.
@@ -266,9 +268,15 @@ impl InSyncSets {
             .intersection(&owned)
             .intersection(&self.owned);
         let changed = self.owned.union(&owned).without(&unchanged);
+
+        // WAIT may still ask for the writes of a slot that has left, so the number of its replicas
+        // is recorded before `update_streams` changes them.
         for slot in changed.iter() {
             self.node.hub().replication.record_new_owner(slot);
         }
+
+        // A slot may arrive with in-sync members that this node has never planned. They need an
+        // entry before the next loop, which gives their copies a state.
         for member in table
             .owned_ranges(id)
             .flat_map(|range| table.in_sync_members(range))
@@ -277,6 +285,7 @@ impl InSyncSets {
                 .entry(member.process())
                 .or_insert_with_key(Replica::new);
         }
+
         let undecided = table.slots_where(|range| range.decided_at <= self.proposed_on);
         for (process, replica) in &mut self.replicas {
             let member = table.current_member(process.id, process.incarnation);
@@ -287,6 +296,8 @@ impl InSyncSets {
             } else {
                 SlotSet::default()
             };
+
+            // The event below makes an unlisted copy `Absent`, so this check comes before it.
             if !replica
                 .states
                 .slots(CopyState::is_detached)
@@ -295,6 +306,7 @@ impl InSyncSets {
                 // The next stream tells the member that it can drop these copies.
                 self.node.streams().close(*process);
             }
+
             let is_present = member.is_some();
             replica.apply_by(
                 self.node.streams(),
@@ -308,21 +320,28 @@ impl InSyncSets {
                     }))
                 },
             );
+
             replica.uncompared = member
                 .map(|member| table.uncompared_slots(member))
                 .unwrap_or_default()
                 .intersection(&own);
             replica.joins = replica.joins.intersection(&unchanged).intersection(&own);
+
             // A copy belongs to one epoch (R5). If it continues in the next one, `update_streams`
             // adopts it again.
             self.node.streams().remove_slots(*process, &changed);
         }
+
+        // Slots that have arrived with replicas are not served before `update_streams`, so it does
+        // not wait for the next plan.
         self.owned = owned;
         self.planned = None;
         self.update_streams();
+
+        // A recovered table may list a copy that this node has removed, and that has missed writes
+        // since. `note_writes` marks only detached slots, so it follows `update_streams`, which
+        // determines those.
         if is_recovery && before.cluster.is_bootstrapped() {
-            // The recovered table may list a copy that this node has removed, and that has missed
-            // writes since.
             self.node.hub().replication.note_writes(|_| true);
         }
         true
@@ -369,6 +388,9 @@ impl InSyncSets {
                 .ownership()
                 .set_planned_copies(&self.table, planned);
         }
+
+        // A new replica is counted only in the slots that it should join, so the streams follow the
+        // plan. It can become ready only after it is counted (R7).
         self.update_streams();
         for (process, replica) in &mut self.replicas {
             self.node
@@ -376,6 +398,9 @@ impl InSyncSets {
                 .remove_slots(*process, &SlotSet::all().without(&replica.used()));
             update_ready(self.node.streams(), replica);
         }
+
+        // The proposal reports the copies that are ready or must leave, so it follows all steps
+        // that find them.
         self.compare_copies();
         self.publish_uncopied();
         self.start_copies();
@@ -385,12 +410,16 @@ impl InSyncSets {
     /// Opens and ends streams, and serves the slots that arrived with their replicas.
     fn update_streams(&mut self) {
         let node = Arc::clone(&self.node);
+        // Another thread may take further slots over at any time. They are read once, so that the
+        // last step serves only slots that all other steps have seen.
         let unlogged = node.ownership().unlogged();
-        // The order matters. Detaching needs the progress of streams that `set_replicas` ends. New
-        // slots need their log and their counted replicas before `serve_logged` admits the first
-        // write (R16).
+
+        // Detaching finds the writes that a copy lacks by the progress of its stream. It comes
+        // first, because `set_replicas` forgets that progress when it ends the stream.
         self.detach_copies(&unlogged);
-        // An unused stream stays until it has told its node to drop the last copies.
+
+        // `adopt` skips a replica without streams, so they are created before it. An unused stream
+        // stays until it has told its node to drop the last copies.
         let is_needed = |process: &NodeProcess, replica: &Replica| {
             let is_member = self
                 .table
@@ -410,6 +439,9 @@ impl InSyncSets {
         for process in node.streams().set_replicas(&processes) {
             tokio::spawn(keep_attached(Arc::clone(&node), process));
         }
+
+        // A reply waits for a position in the log, so new slots need their log before their first
+        // write.
         if !unlogged.all.is_empty() {
             // If this node has lost its own copy of a slot, the replicas have other keys and must
             // not continue with them.
@@ -427,15 +459,30 @@ impl InSyncSets {
             node.streams()
                 .adopt(&unlogged.all.intersection(&self.owned), &replicas);
         }
+
+        // An in-sync copy whose slot is not in the stream is taken for lost. So the replicas are
+        // counted after `adopt` has added the new slots.
         self.update_counted();
-        // A stopped member has no stream, but writes must still find its copies. The result of a
-        // comparison must find the entry that started it, and not a later one with other slots.
+
+        // `update_counted` needs the entry of a replica to end the wait for it, so entries are
+        // removed only afterwards. A stopped member keeps its entry without a stream, because
+        // writes must still find its copies. The result of a comparison must find the entry that
+        // started it, and not a later one with other slots.
         self.replicas.retain(|process, replica| {
             processes.contains(process)
                 || replica.states.any(CopyState::is_detached)
                 || replica.is_comparing
         });
+
+        // This admits the first write to the new slots, whose reply must wait for their replicas
+        // (R16). So it comes last, when they have their log and their replicas are counted.
         if !unlogged.all.is_empty() {
+            debug_assert!(
+                self.replicas
+                    .values()
+                    .all(|replica| !replica.states.any(|state| state == CopyState::Inherited)),
+                "inherited copies are counted before their slots are served"
+            );
             node.ownership().serve_logged(&unlogged.all);
         }
     }
@@ -449,6 +496,8 @@ impl InSyncSets {
         let mut changed = SlotSet::default();
         let mut awaited = SlotSet::default();
         for (process, replica) in &mut self.replicas {
+            // A delay does not show which end of the stream is sick, so it raises a suspicion,
+            // which the probes examine.
             let is_stalled = streams.is_stalled(*process, limits.stall);
             let since = replica.stalled_since.unwrap_or(self.node.run_time());
             replica.stalled_since = is_stalled.then_some(since);
@@ -477,6 +526,8 @@ impl InSyncSets {
                     })
                 },
             );
+
+            // Each slot is published by a call of its own, so only the changed ones are collected.
             let counted = replica.states.slots(CopyState::is_counted);
             streams.set_counted(*process, &counted);
             changed = changed
@@ -485,15 +536,19 @@ impl InSyncSets {
             awaited = awaited.union(&counted);
             replica.published = counted;
         }
+
         invariant::check(
             awaited.is_subset(&self.owned),
             "replies wait only for the replicas of own slots",
         );
+
         // Commands note their writes only while this is set. So it is set as soon as the slots
         // should have replicas, before the first one counts.
         replication.set_active(
             !awaited.is_empty() || self.table.replicas > 0 && self.table.present().count() > 1,
         );
+
+        // All replicas of a slot are published at once, so this follows the loop over them.
         let mut nodes: Vec<NodeId> = Vec::new();
         for slot in changed.iter() {
             nodes.clear();
@@ -505,6 +560,9 @@ impl InSyncSets {
             );
             replication.set_replicas(slot, &nodes);
         }
+
+        // This may end the log of a slot. A reply waits for a position in that log, so the wait has
+        // to end first.
         streams.set_awaited(awaited);
         streams.publish_unresponsive();
     }

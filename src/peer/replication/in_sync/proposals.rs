@@ -35,6 +35,7 @@ impl InSyncSets {
         let withheld = self.node.ownership().withheld();
         let mut changes = self.ending_copies(&missed, &withheld);
         let mut is_urgent = !changes.is_empty();
+
         // The table takes any decision on a slot for the end of its comparison. So planned removals
         // wait for that end, and so does the proposal of another compared copy.
         let to_compare = self.slots_to_compare();
@@ -44,6 +45,8 @@ impl InSyncSets {
             {
                 continue;
             }
+
+            // A stalled replica delays the replies in all its slots, so it stays in none of them.
             let healthy = if replica.is_stalled() {
                 SlotSet::default()
             } else {
@@ -55,6 +58,7 @@ impl InSyncSets {
                 .without(&withheld);
             // Replies wait for a lost replica until it has left.
             is_urgent |= !listed.is_subset(&healthy);
+
             let leaves = replica.leaves.without(&to_compare);
             let staying = replica
                 .states
@@ -62,6 +66,7 @@ impl InSyncSets {
                 .union(&replica.joins)
                 .without(&leaves)
                 .intersection(&healthy);
+
             let mut joining = replica
                 .joins
                 .intersection(&replica.states.slots(CopyState::may_join));
@@ -71,6 +76,7 @@ impl InSyncSets {
                 joining = joining.union(&replica.uncompared.without(&to_compare));
             }
             let joining = joining.intersection(&staying);
+
             for (joins, slots) in [(false, listed.without(&staying)), (true, joining)] {
                 let NodeProcess {
                     id: replica,
@@ -84,12 +90,16 @@ impl InSyncSets {
                 });
             }
         }
+
+        // All members propose to the same leader, so the pause grows with their number, unless a
+        // copy is lost or must end.
         changes.retain(|change| !change.slots.is_empty());
         let period = if is_urgent {
             PERIOD
         } else {
             PERIOD_PER_MEMBER * self.table.members.len() as u32
         };
+
         // Only one proposal is open at a time, because `proposed_on` has one version. A write that
         // has missed a copy waits for the proposal, so it skips the pause.
         if changes.is_empty()
@@ -98,6 +108,7 @@ impl InSyncSets {
         {
             return;
         }
+
         self.log_lost_replicas();
         // The proposal may be accepted even if its response is lost, so it is recorded before it is
         // sent.
@@ -113,6 +124,9 @@ impl InSyncSets {
                 .intersection(&self.node.streams().slots(replica.process))
                 .to_ranges();
         }
+
+        // The proposal may add a replica until a table shows a later decision on the slot.
+        // `follow_table` tells that by this version.
         self.proposed_on = self.table.version;
         self.proposed_at = now;
         let node = Arc::clone(&self.node);
@@ -123,6 +137,9 @@ impl InSyncSets {
             changes,
             known,
         };
+
+        // The next proposal waits for this task, so the task also waits for the table that shows
+        // the result.
         self.proposal.spawn(async move {
             match node.tables().submit(change).await {
                 Ok(version) => node.tables().wait_for_version(version).await,

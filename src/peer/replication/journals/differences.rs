@@ -155,6 +155,7 @@ impl<'a> Differences<'a> {
         let first = |spans: &VecDeque<JournalSpan>| {
             Vec::from_iter(spans.iter().take(SPANS_PER_PAGE).cloned())
         };
+
         // The other node comes first, because the keys that it gets fill its journals further.
         let (page, spans) = if !self.theirs.is_empty() {
             match self
@@ -183,6 +184,7 @@ impl<'a> Differences<'a> {
             let span = spans.front_mut().ok_or(TransferError::UnexpectedResponse)?;
             let slot = Slot::new(span.slot).ok_or(TransferError::UnexpectedResponse)?;
             all.extend(names.iter().map(|name| (slot, name.to_vec())));
+
             span.sections.start += 1;
             if span.sections.is_empty() {
                 spans.pop_front();

@@ -273,6 +273,7 @@ impl ReplicaReceiver {
         if header.sequence != stream.messages {
             return Err(Some(PeerError::MissingChangesets));
         }
+
         // The first parts of an atomic batch would be expanded with the wrong dictionary.
         let is_kept = header.dictionary == name_of(&stream.dictionaries.used);
         if !is_kept && !stream.batches.is_empty() || !stream.dictionaries.follow(header.dictionary)
@@ -301,6 +302,8 @@ impl ReplicaReceiver {
         let result = applier.apply(batches).await;
         let lost_keys = applier.lost_keys;
 
+        // The batches before a failed one may have lost keys, too, so these are noted before the
+        // result is checked.
         self.note_missing(stream, lost_keys)?;
         result.map_err(|error| self.refusal(primary, error))?;
         stream.messages += 1;

@@ -120,6 +120,7 @@ impl ReplicaReceiver {
         let Some(primary) = self.primary(from) else {
             return RpcResponse::Refused("the replica does not know this process yet".to_owned());
         };
+
         let result = match request {
             // By its earlier table, this node would report the copies of slots that the primary has
             // just taken over as lost.
@@ -201,12 +202,14 @@ impl ReplicaReceiver {
         if primary.last_copy.fetch_max(request.copy, Ordering::Relaxed) >= request.copy {
             return Err("a later copy has begun".into());
         }
+
         // A primary sends one copy at a time, so an incomplete earlier one has failed. Its slots
         // are released.
         *incoming = None;
         primary.expected_bytes.store(0, Ordering::Relaxed);
         let from = primary.process.id;
         self.release_copies(primary, &self.ownership.copies_of(from).complete);
+
         let slots = SlotSet::from_ranges(&request.slots);
         let growth_bytes = self.ownership.copy_growth_bytes(&slots, request.bytes);
         // The copies from other primaries count, too, or each of them would be admitted into the
@@ -218,6 +221,7 @@ impl ReplicaReceiver {
         {
             return Ok(RpcResponse::NoRoom);
         }
+
         let copy = IncomingCopy::begin(
             Arc::clone(&self.hub),
             Arc::clone(&self.ownership),
@@ -328,6 +332,7 @@ impl ReplicaReceiver {
             primary.expected_bytes.store(0, Ordering::Relaxed);
             SlotSet::default()
         };
+
         let named = attachment.slots.union(&attachment.kept);
         self.release_copies(primary, &named.union(&copying));
         *promised = attachment.slots.intersection(&present.complete);

@@ -47,6 +47,7 @@ impl Stream {
             bytes: 0,
             changesets: Vec::new(),
         };
+
         // The position of its shard is already behind this changeset, so later changesets would
         // overtake its rest.
         if let Some((shard, reader)) = self.split_changeset.take() {
@@ -94,6 +95,7 @@ impl Stream {
             self.progress_at = now;
             self.behind_since = now;
         }
+
         self.sent_at = now;
         message.bytes = payload.len();
         self.in_flight_bytes += message.bytes;

@@ -30,7 +30,8 @@ impl ReplicaStreams {
             let Some(replica) = state.replica(*to) else {
                 continue;
             };
-            // The next attachment tells the replica.
+            // Only an attachment names the slots, so the replica learns of the added ones from the
+            // next one.
             self.close_streams(replica);
             replica.slots = replica.slots.union(added);
             adopters.push(Adopter {
@@ -58,6 +59,7 @@ impl ReplicaStreams {
                 share.change_stream(id, |stream| stream.set_slots(slots.clone()));
             }
         }
+
         let logged = state.logged.union(slots);
         self.set_logged(&mut state, logged);
     }
