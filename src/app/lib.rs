@@ -60,7 +60,8 @@ use larder_store::keyspace::Keyspace;
 /// Runs the server until shutdown; SIGHUP calls `reopen_log`, and reloads users and certificates.
 /// The error is one line with the reason why the start failed, or why the process had to stop.
 pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> anyhow::Result<()> {
-    // This precedes the warnings, one of which advises removing the file.
+    // The append-only file is checked before the warnings are logged, because one of them advises
+    // removing that file.
     let new_hub = |config, clock| {
         build_with(
             Arc::new(ConfigStore::new(config, None)),
@@ -69,6 +70,7 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
         )
     };
     append_only::check_keys(store.append_only(), &store.load(), new_hub)?;
+
     for warning in store.warnings() {
         tracing::warn!("{warning}");
     }
@@ -76,29 +78,37 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
         tracing::info!("{note}");
     }
     warn_of_maxmemory(&store.load());
+
     let hub = build(store);
     let config = hub.config.load();
     rule_sources::load(&hub)?;
     let reload = security::start(&hub)?;
+
     // The request fails if one is pending, or if there is nothing to reload.
     let on_hangup = move || {
         reopen_log();
         let _ = reload.try_send(());
     };
     shutdown::handle_signals(&hub, on_hangup).context("cannot install signal handlers")?;
+
+    // Commands get LOADING only once the snapshot is found, so this precedes the start of the
+    // server.
     let snapshot = restart::find_snapshot(&hub, &config)?;
     hub.persistence.set_primary(config.replicaof.0.clone());
     // This measures the empty server, before a snapshot or a client adds keys.
     hub.check_memory();
+
     // Binds before clients are served, so that a configured port in use fails the start.
     let http_port = http_port(&hub.config, &config)?;
     let server = Server::start(Arc::clone(&hub), &config)?;
     // A start that finds its port in use must not take `dir` from the server that has the port.
     dir_owner::take(&hub);
+
     start_overview(&hub, server.local_addrs()).context("cannot start a thread")?;
     let http = HttpServer::start(&hub, http_port)?;
     hub.record_start();
     systemd::start(&hub).context("cannot start a thread")?;
+
     let node = if config.is_clustered() {
         let saved = snapshot.as_ref().and_then(|snapshot| snapshot.node(&hub));
         let reports =
@@ -115,18 +125,21 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
         None
     };
     restart::end_load(&hub);
+
     let jobs = JobRunner::start(&hub)?;
     // This thread now sleeps until the shutdown. A failure only leaves some of the start's memory
     // in use.
     let _ = allocator::flush_cache_of_thread();
     systemd::report_ready();
     announce_as_redis(&hub);
+
     let stopped = node
         .as_ref()
         .and_then(cluster::NodeThread::wait_until_stopped);
     let saved = stopped.as_ref().map(|(saved, _)| saved.clone());
     let _reports =
         saved.and_then(|saved| ProgressReports::of_save(&hub, server.local_addrs(), saved));
+
     let wait_for_clients = || {
         server.wait();
         systemd::report_stopping();
@@ -135,6 +148,7 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
         }
     };
     let ended = restart::end(&hub, stopped, jobs, wait_for_clients);
+
     drop(http);
     hub.record_floods(true);
     tracing::info!("stopped ({})", hub.shutdown_signal.source());
@@ -156,6 +170,7 @@ fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
         || "none".to_owned(),
         |address| format!("{scheme}://{address}/"),
     );
+
     let maxmemory = match hub.keyspace.limit_bytes() {
         0 => "none".to_owned(),
         bytes => human_memory(bytes),
@@ -166,6 +181,7 @@ fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
         Some(_) => "keys are kept in memory only, unless a client sends SAVE".to_owned(),
         None => "keys are kept in memory only: set --dir to keep them over a restart".to_owned(),
     };
+
     // A cluster node logs that it is ready when it has joined.
     let state = if config.is_clustered() {
         "looking for the cluster"
@@ -268,6 +284,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         clock.wall_ms(),
     ));
     keyspace.set_compression(compression_of(&config));
+
     let events = Arc::new(EventDispatcher::default());
     events.configure(&keyspace, config.notify_keyspace_events);
     apply_config_changes(&store, &keyspace, &events);
@@ -278,6 +295,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         &clock,
         config.worker_count(),
     );
+
     let tracking = Tracking::new(keyspace.shards());
     let replication = Replication::new(keyspace.shard_map(), Arc::clone(&keyspace.log_signals));
     let run_id = (0..5)
@@ -290,6 +308,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         config.worker_count() + 1,
         Arc::clone(&keyspace),
     );
+
     let hub = Arc::new(Hub {
         config: store,
         keyspace,
@@ -322,6 +341,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         shutdown_signal: Default::default(),
         clock,
     });
+
     hub.persistence.set(
         Restriction::MissingDatabases,
         hub.config.promised_databases() != 0,

@@ -44,6 +44,7 @@ pub(crate) fn follow_config(hub: &Arc<Hub>) {
             }
             Ok(())
         }));
+
     let weak = Arc::downgrade(hub);
     hub.config
         .after_change(Box::new(move |before: &Config, after: &Config| {
@@ -70,6 +71,7 @@ pub(crate) fn start(hub: &Arc<Hub>) -> anyhow::Result<SyncSender<()>> {
         cluster::users::load(hub)?;
     }
     warn_if_open(hub, &config);
+
     let (sender, requests) = sync_channel(1);
     if !config.uses_tls()
         && [
@@ -82,6 +84,7 @@ pub(crate) fn start(hub: &Arc<Hub>) -> anyhow::Result<SyncSender<()>> {
     {
         return Ok(sender);
     }
+
     let weak = Arc::downgrade(hub);
     let mut last_errors = Vec::new();
     let run = move || {
@@ -91,6 +94,7 @@ pub(crate) fn start(hub: &Arc<Hub>) -> anyhow::Result<SyncSender<()>> {
             let Some(hub) = Weak::upgrade(&weak) else {
                 return;
             };
+
             let users = if request.is_ok() {
                 reload_users(&hub)
             } else {
@@ -105,6 +109,9 @@ pub(crate) fn start(hub: &Arc<Hub>) -> anyhow::Result<SyncSender<()>> {
                 ),
                 users,
             ];
+
+            // The files are checked each second, so a lasting error is logged only once, and again
+            // for each reload on request.
             let errors: Vec<String> = results
                 .into_iter()
                 .filter_map(Result::err)
@@ -119,6 +126,7 @@ pub(crate) fn start(hub: &Arc<Hub>) -> anyhow::Result<SyncSender<()>> {
             last_errors = errors;
         }
     };
+
     let spawned = thread::Builder::new()
         .name("larder-reload".to_owned())
         .spawn(run);

@@ -45,6 +45,7 @@ pub fn command() -> Command {
             .action(ArgAction::SetTrue)
             .help(help)
     };
+
     // The subcommands come first, because they would replace the `about` text by the comment of
     // their enum.
     let command = Task::augment_subcommands(Command::new("larder"))

@@ -148,6 +148,7 @@ pub fn parse(
     let Some((program, words)) = words.split_first() else {
         bail!("the program has no name")
     };
+
     let mut defaults = defaults(variables)?;
     if let Some(name) = client_program(program) {
         // The original does not read the server's variables.
@@ -164,10 +165,12 @@ pub fn parse(
             Manner::RedisCli(name),
         );
     }
+
     let first = words.first().and_then(|word| word.to_str());
     if first.is_some_and(|word| word == "help" || Task::has_subcommand(word) || word == "info") {
         return subcommand(words, &defaults, Manner::Larder);
     }
+
     let mut texts = Vec::new();
     for (number, word) in (1..).zip(words) {
         texts.push(
@@ -176,6 +179,7 @@ pub fn parse(
                 .to_owned(),
         );
     }
+
     let product = product_of(program);
     defaults.environment.dialect = if product.is_some() {
         Dialect::Redis
@@ -241,6 +245,7 @@ fn read(
             Ok(matches) => return Ok(Ok(matches)),
             Err(error) => error,
         };
+
     let message = error.to_string();
     if matches!(
         error.kind(),
@@ -248,6 +253,7 @@ fn read(
     ) {
         return Ok(Err(message));
     }
+
     let lines = message.lines().map(str::trim);
     let lines = lines.take_while(|line| {
         !line.starts_with("Usage:") && !line.starts_with("For more information")
@@ -275,6 +281,7 @@ fn subcommand(
         Ok(matches) => matches,
         Err(text) => return Ok(Invocation::Print(text)),
     };
+
     let target_of = |flags: &ServerFlags| anyhow::Ok(defaults.target(flags)?.0);
     Ok(match Task::from_arg_matches(&matches)? {
         Task::Cli(args) if args.version => Invocation::Print(manner.version(defaults)?),
@@ -345,6 +352,7 @@ fn server(
         check_first_word(first)?;
     }
     let flags = flags::divide(words)?;
+
     let is_version =
         |word: &String| product.is_some() && ["--version", "-v", "-V"].contains(&word.as_str());
     let asks_for_version = flags.for_clap.iter().any(is_version);
@@ -353,6 +361,7 @@ fn server(
         .into_iter()
         .filter(|word| !is_version(word))
         .map(OsString::from);
+
     let matches = match read(own_words, "`larder --help-all` lists all flags")? {
         Ok(matches) => matches,
         Err(text) => return Ok(Invocation::Print(text)),
@@ -360,6 +369,7 @@ fn server(
     if let Some((name, _)) = matches.subcommand() {
         bail!("{name}: a command must be the first word, as in `larder {name} -p 6379`");
     }
+
     if matches.get_flag("print-parameters") {
         return Ok(Invocation::Print(Config::markdown()));
     }
@@ -377,6 +387,7 @@ fn server(
             unless_closed(print_raw(imported.toml.as_bytes()))
         }));
     }
+
     let file: Option<&PathBuf> = matches.get_one("config").or(matches.get_one("FILE"));
     if let Some(file) = file {
         defaults.environment.check_file(file)?;
@@ -384,6 +395,7 @@ fn server(
     defaults.environment.settings.extend(flags.settings);
     defaults.environment.of_images.forget_flags_in(words);
     let sources = Sources::new(file, &defaults.environment);
+
     if asks_for_version && let Some(product) = product {
         return Ok(Invocation::Print(help::borrowed_version(
             product,
@@ -394,6 +406,7 @@ fn server(
         defaults.environment.file = sources.file.map(|path| path.display().to_string());
         return subcommand(&["healthcheck".into()], &defaults, Manner::Larder);
     }
+
     let mut startup = sources.configure_server()?;
     if matches.get_flag("print-config") {
         return Ok(Invocation::Print(file::render(
@@ -407,6 +420,7 @@ fn server(
             startup.config.format_levels()
         )));
     }
+
     startup.warnings.extend(append_only::check_times(
         &startup.append_only,
         &startup.config,
@@ -433,6 +447,7 @@ fn check_first_word(word: &str) -> anyhow::Result<()> {
         "version" => bail!("unknown command 'version'; use `larder --version`"),
         _ => {}
     }
+
     if word.starts_with('-') || Path::new(word).exists() {
         return Ok(());
     }
@@ -445,6 +460,7 @@ fn check_first_word(word: &str) -> anyhow::Result<()> {
     if word.contains(['/', '.']) {
         return Ok(());
     }
+
     let command = help::command();
     let names = command
         .get_subcommands()

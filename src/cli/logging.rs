@@ -88,6 +88,7 @@ pub fn start(config: &Config) -> anyhow::Result<LogControl> {
         None => BoxMakeWriter::new(io::stdout),
         Some(file) => BoxMakeWriter::new(move || Arc::clone(&file.current.read())),
     };
+
     let (filter, level) = reload::Layer::new(filter(config.loglevel));
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(writer)
@@ -113,6 +114,7 @@ pub fn start(config: &Config) -> anyhow::Result<LogControl> {
             })
             .boxed(),
     };
+
     tracing_subscriber::registry()
         .with(filter)
         .with(lines)

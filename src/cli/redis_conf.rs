@@ -75,6 +75,7 @@ pub(crate) fn parse(name: &str, text: &[u8]) -> anyhow::Result<Vec<Setting>> {
         if line.starts_with(b"#") {
             continue;
         }
+
         let origin = format!("{name}:{number}");
         let words = split(line).map_err(|_| anyhow!("{origin}: unbalanced quotes"))?;
         let words: Result<Vec<String>, _> = words.into_iter().map(String::from_utf8).collect();
@@ -82,6 +83,7 @@ pub(crate) fn parse(name: &str, text: &[u8]) -> anyhow::Result<Vec<Setting>> {
         let Some((name, values)) = words.split_first() else {
             continue;
         };
+
         // `requirepass` without its value must not leave the server open.
         if takes_one_value(name) && values.len() != 1 {
             bail!(
@@ -94,6 +96,7 @@ pub(crate) fn parse(name: &str, text: &[u8]) -> anyhow::Result<Vec<Setting>> {
                 "{origin}: a redis.conf has lines such as `port 6379`; name the file larder.toml if it is TOML"
             );
         }
+
         let text = join_values(name, values).with_context(|| format!("{origin}: {name}"))?;
         settings.push(Setting {
             name: name.clone(),
@@ -110,9 +113,11 @@ pub(crate) fn include(mut settings: Vec<Setting>) -> anyhow::Result<Vec<Setting>
     let is_include = |setting: &Setting| {
         setting.is_named("include") && matches!(setting.source, Source::RedisConf | Source::Flag)
     };
+
     let mut files = 0;
     while let Some(at) = settings.iter().position(is_include) {
-        // Redis makes `dir` its working directory as soon as it reads that line.
+        // Redis makes `dir` its working directory as soon as it reads that line, so a relative path
+        // starts from the `dir` lines before it.
         let dirs = settings[..at]
             .iter()
             .filter(|setting| setting.is_named("dir"));
@@ -120,6 +125,7 @@ pub(crate) fn include(mut settings: Vec<Setting>) -> anyhow::Result<Vec<Setting>
             .map(|dir| &dir.text)
             .chain([&settings[at].text])
             .collect::<PathBuf>();
+
         let place = settings[at].place();
         let mut included = Vec::new();
         for path in matching_files(&pattern).with_context(|| place.clone())? {
@@ -130,6 +136,7 @@ pub(crate) fn include(mut settings: Vec<Setting>) -> anyhow::Result<Vec<Setting>
             let text = file::bytes(&path).with_context(|| place.clone())?;
             included.extend(parse(&path.display().to_string(), &text)?);
         }
+
         let source = settings[at].source;
         settings.splice(
             at..=at,
@@ -138,6 +145,7 @@ pub(crate) fn include(mut settings: Vec<Setting>) -> anyhow::Result<Vec<Setting>
                 .map(|setting| Setting { source, ..setting }),
         );
     }
+
     if let Some(excess) = settings.get(SETTINGS_MAX) {
         bail!(
             "{}: more than {SETTINGS_MAX} settings; move users into an aclfile",

@@ -43,6 +43,7 @@ impl Sources {
         for setting in &mut settings {
             resolve_host_names(setting)?;
         }
+
         let variables = &self.environment.of_images;
         if !self.applies_image_variables(dialect) {
             let mut startup = sources::configure(&settings, dialect)?;
@@ -54,6 +55,7 @@ impl Sources {
             }
             return Ok(startup);
         }
+
         let added = variables.password_settings(&settings)?;
         settings.extend_from_slice(&added);
         let mut startup = sources::configure(&settings, dialect)?;
@@ -124,6 +126,7 @@ fn resolve_host_names(setting: &mut Setting) -> anyhow::Result<()> {
     {
         return Ok(());
     }
+
     let mut words = Vec::new();
     for word in setting.text.split_whitespace() {
         let host = word.trim_start_matches('-');
@@ -133,6 +136,7 @@ fn resolve_host_names(setting: &mut Setting) -> anyhow::Result<()> {
             words.push(word.to_owned());
             continue;
         }
+
         let is_optional = host != word;
         let found = resolve_blocking(host).or_else(|why| {
             if is_optional {
@@ -144,9 +148,11 @@ fn resolve_host_names(setting: &mut Setting) -> anyhow::Result<()> {
         let found = found.with_context(|| {
             format!("{}: cannot resolve {host}; use an address", setting.place())
         })?;
+
         let has_ipv4 = found.iter().any(|ip| ip.is_ipv4());
         for ip in found {
-            // Many machines have an IPv6 address for a name, and no IPv6.
+            // Many machines have an IPv6 address for a name, and no IPv6. So that address is
+            // optional if the name also has one of IPv4.
             words.push(
                 BindAddress {
                     ip,

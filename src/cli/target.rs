@@ -58,9 +58,11 @@ impl Defaults {
         if flags.cert.is_some() != flags.key.is_some() {
             bail!("--cert and --key need each other");
         }
+
         let config = Sources::new(flags.config.as_ref(), &self.environment)
             .configure()?
             .config;
+
         let host = flags.host.clone();
         let port = flags.port;
         let by_name = host.is_some() || port.is_some() || flags.tls;
@@ -88,6 +90,7 @@ impl Defaults {
             }
             None => Endpoint::Tcp(host, port.unwrap_or(config.port)),
         };
+
         let user = flags.user.clone().unwrap_or_default();
         // Variables such as LARDER_REQUIREPASS are set for the local server, and the user may not
         // know of them. A file in a flag is meant for this call.
@@ -96,6 +99,7 @@ impl Defaults {
             is_meant && !password.is_empty() && ["", "default"].contains(&user.as_str())
         });
         let password = self.given_password(flags).or(configured);
+
         Ok((
             ServerTarget {
                 endpoint,
@@ -134,6 +138,7 @@ fn is_own_endpoint(endpoint: &Endpoint, config: &Config) -> bool {
     let Ok(ip): Result<IpAddr, _> = ip else {
         return false;
     };
+
     let covers = |bound: &BindAddress| {
         bound.ip == ip
             || bound.ip.is_unspecified()

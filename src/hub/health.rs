@@ -50,6 +50,7 @@ impl Hub {
         if status.incarnation == 0 {
             return Health::new(HealthStatus::Down, "this node is starting", "wait");
         }
+
         let view = self.cluster.router.view();
         let missing_lease =
             match status.state(self.cluster.router.is_leased(self.clock.boot_time())) {
@@ -58,11 +59,13 @@ impl Hub {
                 (state, "") => Some(state.name()),
                 (_, reason) => Some(reason),
             };
+
         let mut unreachable = status.unreachable(&view.table);
         // The ends of a broken path are known to run, although this node may not hear them.
         let paths = view.table.diagnosis().broken;
         unreachable
             .retain(|id| missing_lease.is_some() || !paths.iter().any(|path| path.has_end(*id)));
+
         let whole = health::assess(&Observations {
             table: &view.table,
             voters: &status.voters,
@@ -101,6 +104,7 @@ impl Hub {
         let degraded = |reason: String, next_step: &str| {
             Some(Health::new(HealthStatus::Degraded, reason, next_step))
         };
+
         if let Some(progress) = self.persistence.load_progress(self.clock.unix_time()) {
             return Some(Health::new(
                 HealthStatus::Down,
@@ -109,7 +113,8 @@ impl Hub {
             ));
         }
         if self.shutdown_signal.requested().is_some() {
-            // Other nodes take over the slots of a node.
+            // Other nodes take over the slots of a cluster node, so its shutdown only degrades the
+            // service.
             let status = if self.cluster.is_enabled() {
                 HealthStatus::Degraded
             } else {
@@ -121,6 +126,7 @@ impl Hub {
                 "wait for its end",
             ));
         }
+
         if self.config.load().maxmemory_policy == EvictionPolicy::NoEviction
             && self.keyspace.ledger.budget().excess() > 0
         {
@@ -135,6 +141,7 @@ impl Hub {
                 "its log has the cause; check the space and the permissions of dir, then run BGSAVE",
             );
         }
+
         if self.persistence.refusal().is_some() {
             return Some(Health::new(
                 HealthStatus::Down,

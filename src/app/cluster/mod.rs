@@ -157,10 +157,12 @@ pub(crate) fn start(
         ..settings(config, clients)?
     };
     losses::load(hub);
+
     let (has_no_clients, clients_gone) = oneshot::channel();
     let (report_stop, stopped) = mpsc::sync_channel(1);
     let hub = Arc::clone(hub);
     let (report, started) = mpsc::sync_channel(1);
+
     let count =
         (config.worker_count() / WORKERS_PER_REPLICATION_THREAD).clamp(1, REPLICATION_THREADS_MAX);
     let replication = (0..count)
@@ -176,16 +178,19 @@ pub(crate) fn start(
         // chitchat allocates 64 KiB for each message. A failure only costs wake-ups.
         let _ = allocator::keep_freed_pages_of_thread();
     })?;
+
     let run = move || {
         let runtime = match new_runtime() {
             Ok(runtime) => runtime,
             Err(error) => return drop(report.send(Err(error))),
         };
         tick::start();
+
         runtime.block_on(async {
             if settings.detects_address {
                 settings.set_ip(detect_own_ip(&settings).await);
             }
+
             let listen = settings.listen.clone();
             let threads = NodeThreads::new(
                 replication
@@ -213,16 +218,19 @@ pub(crate) fn start(
                     if let Some(loaded) = loaded {
                         tokio::spawn(loaded.release(Arc::clone(&node)));
                     }
+
                     if let Some(state) = until_stopped(&node).await {
                         drop(report_stop.send(state));
                     }
-                    // The node redirects its last connections, and votes.
+                    // The node stays until its last clients have gone, because it still redirects
+                    // them, and still votes.
                     let _ = clients_gone.await;
                 }
                 Err(why) => drop(report.send(Err(why.into()))),
             }
         })
     };
+
     let spawned = thread::Builder::new()
         .name("larder-cluster".to_owned())
         .spawn(run);
@@ -291,6 +299,7 @@ pub(super) fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Resul
     check_texts(config)?;
     let listen = listen_addresses(config, clients, port)?;
     let (cluster_secret, accepted_secret) = secret::keys(config, &listen)?;
+
     let known = announced_ips(config, clients, &listen)?;
     let (peer_ip, client_ip) =
         known.unwrap_or((Ipv4Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()));
@@ -302,6 +311,7 @@ pub(super) fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Resul
     if !config.cluster_announce_external_host.is_empty() && outside_port == 0 {
         bail!("cluster-announce-external-host: requires cluster-external-port");
     }
+
     Ok(NodeConfig {
         saved: None,
         name: config.own_name(Some(client_port)),
@@ -346,6 +356,7 @@ fn check_texts(config: &Config) -> anyhow::Result<()> {
             bail!("{name}: '{host}' is neither an IP address nor a host name");
         }
     }
+
     if config.sentinel_master_name.is_empty() || !is_safe_text(&config.sentinel_master_name) {
         bail!(
             "sentinel-master-name: use letters, digits and characters such as - _ . without spaces"
@@ -358,6 +369,7 @@ fn check_texts(config: &Config) -> anyhow::Result<()> {
             config.cluster_zone
         );
     }
+
     let name_bytes = config.cluster_name.len();
     if name_bytes > CLUSTER_NAME_MAX_BYTES {
         bail!("cluster-name: {name_bytes} bytes exceed the maximum of {CLUSTER_NAME_MAX_BYTES}");
@@ -390,6 +402,7 @@ fn listen_addresses(
             .map(|address| address.ip)
             .collect(),
     };
+
     if ips.is_empty() {
         bail!("cluster-bind: this machine has none of these addresses");
     }

@@ -76,6 +76,7 @@ impl Status {
             restarts,
             notes: Vec::new(),
         };
+
         match nodes::client_port(target, &status.health) {
             // A single server fails here.
             Ok(node) => {
@@ -83,6 +84,7 @@ impl Status {
             }
             Err(why) => status.notes.push(format!("no details: {why:#}")),
         }
+
         match fetch(target) {
             Ok(mut overview) => {
                 // The overview has the addresses within the cluster. This client may need the
@@ -116,6 +118,7 @@ impl Status {
                 self.health.report.text(Clock::system().wall_ms()) + &loss.unwrap_or_default()
             }
         };
+
         if let Some(info) = &self.info {
             text += &self.slot_table_lines(info);
         }
@@ -125,6 +128,7 @@ impl Status {
         for (member, progress) in &self.restarts {
             text += &line("restart", &format!("{} is {progress}", label(member)));
         }
+
         // The line `rollout` has only the first obstacle, which may be another one.
         if let Some((id, shortfall)) = self
             .health
@@ -140,6 +144,7 @@ impl Status {
         for note in &self.notes {
             text += &line("note", note);
         }
+
         text + "\n" + &self.tables()
     }
 
@@ -157,6 +162,7 @@ impl Status {
             counted(number("cluster_migrations_active"), "migration")
         );
         let version = number("cluster_table_version");
+
         let mut text = line(
             "cluster",
             &format!(
@@ -186,6 +192,7 @@ impl Status {
             },
         );
         text += &line("slots", &slots);
+
         if let wanted @ 1.. = number("cluster_replicas") {
             let lacking = counted_with_verb(
                 number("cluster_slots_under_replicated"),
@@ -239,6 +246,7 @@ impl Status {
         if let Some(overview) = &self.overview {
             add_overview(&mut object, overview);
         }
+
         let mut restarts = Vec::new();
         for (member, progress) in &self.restarts {
             restarts
@@ -248,6 +256,7 @@ impl Status {
         for (id, shortfall) in &self.health.shortfalls {
             shortfalls.push(json!({ "id": id, "keys": shortfall.keys, "bytes": shortfall.bytes }));
         }
+
         object["restarting"] = restarts.into();
         object["shortfalls"] = shortfalls.into();
         object["notes"] = json!(self.notes);

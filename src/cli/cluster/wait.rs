@@ -90,6 +90,7 @@ fn ask_for_progress(target: &ServerTarget) -> BTreeMap<String, ClusterInfo> {
             ..NodeEntry::default()
         }]
     });
+
     let answers = nodes::ask_each(&target, &listed, |connection| {
         let mut info = ClusterInfo::query(connection).unwrap_or_default();
         info.0
@@ -198,6 +199,7 @@ impl Round {
                 self.present_nodes()
             ));
         }
+
         let mut unfinished_work = own.text("cluster_unfinished_work");
         for (NodeEntry { address, .. }, answer) in &self.present {
             let info = match answer {
@@ -207,7 +209,8 @@ impl Round {
             if info.text("cluster_state") != "ok" {
                 return Some(why_down(address, info));
             }
-            // While there is work, the table changes all the time.
+            // While there is work, the table changes all the time, so the versions are compared
+            // only when there is none.
             if unfinished_work.is_empty()
                 && info.text("cluster_table_version") != own.text("cluster_table_version")
             {
@@ -220,9 +223,11 @@ impl Round {
                 unfinished_work = info.text("cluster_unfinished_work");
             }
         }
+
         if !unfinished_work.is_empty() {
             return Some(unfinished_work.to_owned());
         }
+
         // A script may ask for the status next. With an absent node, the health status stays
         // degraded until it is replaced.
         (!self.health.is_ok_apart_from_zones() && !self.has_absent_nodes)

@@ -137,6 +137,7 @@ impl Scan {
     ) -> anyhow::Result<()> {
         let count = self.count.to_string();
         let mut cursor = b"0".to_vec();
+
         for scans in 1u64.. {
             connection.send_command(&[
                 b"SCAN",
@@ -150,6 +151,7 @@ impl Scan {
             if let Some(text) = error_text(&reply) {
                 bail!("SCAN error: {text}");
             }
+
             let parts = split_elements(&reply).unwrap_or_default();
             let [next, keys] = parts[..] else {
                 bail!("unexpected reply to SCAN")
@@ -160,6 +162,7 @@ impl Scan {
                 .map(contents)
                 .collect();
             visit(connection, &keys)?;
+
             cursor = contents(next).to_vec();
             if cursor == b"0" {
                 break;
@@ -198,6 +201,7 @@ impl Scan {
         let mut progress = Progress::begin(&mut connection, "biggest")?;
         let mut totals: [TypeTotals; TYPES.len()] = Default::default();
         let mut name_bytes = 0;
+
         self.run(&mut connection, SCANS_PER_PAUSE, |connection, keys| {
             let label = progress.label();
             for SizedKey { name, kind, size } in measure.sizes(connection, keys)? {
@@ -206,6 +210,7 @@ impl Scan {
                 let total = &mut totals[kind];
                 total.keys += 1;
                 total.size = total.size.saturating_add(size);
+
                 if size > total.biggest_size {
                     total.biggest_size = size;
                     total.biggest = quoted(name);
@@ -219,6 +224,7 @@ impl Scan {
             }
             Ok(())
         })?;
+
         let mut biggest_lines = String::new();
         let mut total_lines = String::new();
         for (
@@ -243,6 +249,7 @@ impl Scan {
                 "{keys} {name}s with {size} {unit} ({share:05.2}% of keys, avg size {mean:.2})\n"
             );
         }
+
         let mean = ratio(name_bytes, progress.sampled_keys);
         let names = format!("Total key length in bytes is {name_bytes} (avg len {mean:.2})");
         print(
@@ -260,6 +267,7 @@ impl Scan {
         let mut progress = Progress::begin(&mut connection, "hot")?;
         // The counters in descending order, each with its key in quotes.
         let mut hottest: Vec<(u64, String)> = Vec::new();
+
         self.run(&mut connection, SCANS_PER_PAUSE, |connection, keys| {
             let label = progress.label();
             let commands: Vec<Vec<&[u8]>> = keys
@@ -270,6 +278,7 @@ impl Scan {
                 if let Some(text) = error_text(&reply) {
                     bail!("Error: {text}");
                 }
+
                 progress.sampled_keys += 1;
                 let counter = number(&reply).unwrap_or(0);
                 let rank = hottest.partition_point(|(known, _)| *known >= counter);
@@ -285,6 +294,7 @@ impl Scan {
             }
             Ok(())
         })?;
+
         let mut summary = progress.summary_heading();
         for (counter, key) in hottest {
             summary += &format!("hot key found with counter: {counter}\tkeyname: {key}\n");
@@ -331,6 +341,7 @@ impl Measure {
                 size: 0,
             }));
         }
+
         let samples = match self {
             Self::Memory {
                 samples: Some(samples),
@@ -346,6 +357,7 @@ impl Measure {
             words.extend(samples.iter().map(String::as_bytes));
             commands.push(words);
         }
+
         for (key, reply) in sized.iter_mut().zip(call_all(connection, &commands)?) {
             key.size = number(&reply).unwrap_or(0);
             if let Some(text) = error_text(&reply) {

@@ -103,6 +103,7 @@ impl Console {
                 ..args.server.clone()
             };
         }
+
         let (mut target, _) = match defaults.target(&args.server) {
             // redis-cli knows none of the server's variables, so a mistake in them must not stop
             // it.
@@ -116,11 +117,13 @@ impl Console {
             }
             found => found?,
         };
+
         // As in redis-cli, 0 sets no limit of its own.
         target.timeout = args
             .timeout
             .filter(|timeout| !timeout.is_zero())
             .unwrap_or(target.timeout);
+
         let printer = printer(&args.output);
         let is_json = matches!(printer.style, Style::Json | Style::QuotedJson);
         let options = SessionOptions {
@@ -206,6 +209,7 @@ fn run(session: &mut Session, args: &ConsoleArgs) -> anyhow::Result<()> {
         }),
         pause: interval.unwrap_or_default(),
     };
+
     let options = &session.options;
     if modes.latency || modes.latency_history {
         sampling::latency(options, interval, modes.latency_history)
@@ -263,6 +267,7 @@ fn command_words(args: &ConsoleArgs) -> anyhow::Result<Vec<Vec<u8>>> {
         .cloned()
         .map(OsString::into_vec)
         .collect();
+
     if let Some(path) = &args.eval {
         // The file may be a pipe, such as /dev/stdin.
         let script = File::open(path).and_then(read_value);
@@ -279,6 +284,7 @@ fn command_words(args: &ConsoleArgs) -> anyhow::Result<Vec<Vec<u8>>> {
         ]
         .concat());
     }
+
     if args.quoted_input {
         words = args
             .command
@@ -286,6 +292,7 @@ fn command_words(args: &ConsoleArgs) -> anyhow::Result<Vec<Vec<u8>>> {
             .map(unquote)
             .collect::<anyhow::Result<_>>()?;
     }
+
     let input = || read_value(io::stdin()).context("cannot read the standard input");
     if args.reads_last_argument {
         words.push(input()?);

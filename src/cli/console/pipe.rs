@@ -31,6 +31,7 @@ pub(super) fn run(options: &SessionOptions, timeout: Duration) -> anyhow::Result
         "\r\n*2\r\n$4\r\nECHO\r\n${}\r\n{mark}\r\n",
         mark.len()
     ))?;
+
     let mut chunk = Vec::new();
     let mut sent = 0;
     let mut is_all_sent = false;
@@ -52,6 +53,7 @@ pub(super) fn run(options: &SessionOptions, timeout: Duration) -> anyhow::Result
                 }
             }
         }
+
         let written = connection.send_some(&chunk[sent..]);
         let replies_before = replies;
         // A failed write is reported after the replies, because the last one may say why the server
@@ -66,6 +68,7 @@ pub(super) fn run(options: &SessionOptions, timeout: Duration) -> anyhow::Result
         }
         let written = written?;
         sent += written;
+
         if written > 0 || replies > replies_before {
             active_at = system_boot_time();
         } else if is_all_sent && !timeout.is_zero() && system_boot_time().since(active_at) > timeout
@@ -80,6 +83,7 @@ pub(super) fn run(options: &SessionOptions, timeout: Duration) -> anyhow::Result
             thread::sleep(IDLE_PAUSE);
         }
     }
+
     if has_last_reply {
         print(b"Last reply received from server.\n")?;
     }

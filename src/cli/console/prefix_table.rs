@@ -38,6 +38,7 @@ pub(super) fn render(reply: &[u8], words: &[Vec<u8>]) -> Option<String> {
     if !command.eq_ignore_ascii_case(b"prefix") || !subcommand.eq_ignore_ascii_case(b"stats") {
         return None;
     }
+
     let rows: Vec<Row<'_>> = split_elements(reply)?
         .into_iter()
         .map(split_elements)
@@ -45,6 +46,7 @@ pub(super) fn render(reply: &[u8], words: &[Vec<u8>]) -> Option<String> {
     if rows.is_empty() {
         return None;
     }
+
     let mut table = Table::new(&rows)
         .left("prefix", |row| format!("\"{}\"", text(row, "prefix")))
         .right("db", |row| text(row, "db"))
@@ -62,6 +64,7 @@ pub(super) fn render(reply: &[u8], words: &[Vec<u8>]) -> Option<String> {
     {
         table = table.right(RATIO, |row| text(row, RATIO));
     }
+
     let width = match tcgetwinsize(std::io::stdout()) {
         Ok(size) if size.ws_col > 0 => size.ws_col.into(),
         _ => usize::MAX,

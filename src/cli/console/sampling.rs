@@ -49,12 +49,14 @@ pub(super) fn stat(options: &SessionOptions, interval: Option<Duration>) -> anyh
         if let Some(text) = error_text(&reply) {
             bail!("ERROR: {text}");
         }
+
         let info = fields_of(&String::from_utf8_lossy(contents(&reply)));
         let number = |field: &str| {
             info.get(field)
                 .and_then(|value| value.parse::<u64>().ok())
                 .unwrap_or(0)
         };
+
         let databases = info.iter().filter(|(field, _)| field.starts_with("db"));
         let counts = databases
             .filter_map(|(_, value)| value.strip_prefix("keys=")?.split(',').next()?.parse().ok());
@@ -67,6 +69,7 @@ pub(super) fn stat(options: &SessionOptions, interval: Option<Duration>) -> anyh
             (0, _) => "SAVE",
             _ => "LOAD",
         };
+
         let text = format!(
             "{}{keys:<11}{:<8} {:<8}{:<8}{:<19} {:<12}{child}\n",
             if line.is_multiple_of(LINES_PER_HEADING) {
@@ -146,12 +149,14 @@ pub(super) fn latency(
     });
     let mut latencies = Latencies::default();
     let mut start = system_boot_time();
+
     loop {
         let sent_at = system_boot_time();
         ask(&mut connection, options, "PING");
         let now = system_boot_time();
         // Whole milliseconds of the clock, so that the mean of many short times is right.
         latencies.add(now.as_nanos() / 1_000_000 - sent_at.as_nanos() / 1_000_000);
+
         let elapsed = now.since(start);
         if has_history || style == Style::Typed {
             print_raw(latencies.text(style).as_bytes())?;
@@ -163,6 +168,7 @@ pub(super) fn latency(
             latencies = Latencies::default();
             start = now;
         }
+
         thread::sleep(PING_PAUSE);
     }
 }

@@ -137,6 +137,7 @@ impl Session {
             Err(_) if name == "shutdown" => return self.await_shutdown(),
             reply => reply?,
         };
+
         if self.options.fails_on_error
             && let Some(text) = render::error_text(&reply)
         {
@@ -149,17 +150,20 @@ impl Session {
         {
             return print(table.as_bytes());
         }
+
         self.options.printer.reply(&reply, words)?;
         if render::error_text(&reply).is_some() {
             // A failed EXEC ends the transaction, too.
             self.is_in_transaction &= name != "exec";
             return Ok(());
         }
+
         self.remember(&name, &words[1..]);
         // The next command then connects with this login, and selects the database.
         if self.lacks_database && ["auth", "hello"].contains(&name.as_str()) {
             self.connection = None;
         }
+
         let further_replies = match name.as_str() {
             _ if self.is_in_transaction => 0,
             "subscribe" | "psubscribe" | "ssubscribe" | "monitor" => usize::MAX,
@@ -190,6 +194,7 @@ impl Session {
                     printer.push(reply)?;
                 }
             })?;
+
             // The rest of a transaction must not run outside of it, on a new connection.
             if !self.options.follows_redirects
                 || self.is_in_transaction
@@ -198,6 +203,7 @@ impl Session {
                 return Ok(reply);
             }
         }
+
         let address = address_flags(&self.options.target.endpoint);
         bail!(
             "the nodes have redirected the command {REDIRECTS_MAX} times; see `larder cluster status {address}`"
@@ -217,6 +223,7 @@ impl Session {
         else {
             return Ok(false);
         };
+
         let next = self.options.target.at(host, port);
         // A script can make up any error, and so could have the password sent to a host of its
         // author.
@@ -230,6 +237,7 @@ impl Session {
                 return Ok(false);
             }
         }
+
         self.options.target = next;
         self.connection = None;
         if self.options.printer.style == Style::Typed {
@@ -316,6 +324,7 @@ impl SessionOptions {
     ) -> anyhow::Result<(ServerConnection, bool)> {
         let opened = ServerConnection::open_without_login(&self.target);
         let mut connection = opened.map_err(|error| self.connection_error(error))?;
+
         let mut step = |label: &str, words: &[&str]| {
             connection.send_command(words)?;
             let Some(why) = render::error_text(connection.encoded_reply()?) else {
@@ -329,6 +338,7 @@ impl SessionOptions {
             complain(&format!("{label} failed: {why}"));
             Ok(false)
         };
+
         if let Some(words) = self.target.auth_command() {
             step("AUTH", &words)?;
         }
@@ -341,6 +351,7 @@ impl SessionOptions {
         if let Some(name) = &self.name {
             step("CLIENT SETNAME", &["CLIENT", "SETNAME", name])?;
         }
+
         connection.limit_reads(REPLY_TIMEOUT)?;
         Ok((connection, has_database))
     }

@@ -111,6 +111,7 @@ fn write_file(
         has_functions: false,
         report,
     };
+
     let never = AtomicBool::new(false);
     let mut seeds = vec![server.clone()];
     let mut wanted = SlotSet::hash_slots();
@@ -119,6 +120,7 @@ fn write_file(
         for slot in &topology.used_databases {
             wanted.insert(*slot);
         }
+
         let missing = wanted.without(&export.slots);
         let owners: HashSet<usize> = missing
             .iter()
@@ -134,6 +136,7 @@ fn write_file(
                 }
             }
         }
+
         seeds.truncate(1);
         seeds.extend(topology.primaries);
         match wanted.without(&export.slots).len() {
@@ -148,11 +151,13 @@ fn write_file(
             _ => thread::sleep(ROUND_PAUSE),
         }
     }
+
     let field_ttl_keys = &export.records.field_ttl_keys;
     ensure!(
         version.has_field_ttls() || field_ttl_keys.is_empty(),
         "{field_ttl_keys}, which Redis and Valkey store differently: add `--for redis` or `--for valkey`"
     );
+
     let (file, bytes) = export
         .writer
         .finish(&mut export.records)
@@ -177,6 +182,7 @@ impl Export<'_> {
         let mut timer = ProgressTimer::new(clock.wall_ms());
         let is_first = !self.has_functions;
         self.has_functions = true;
+
         link.request_snapshot()?;
         let copied = link.read_snapshot(|batch| {
             for (db, item) in batch.items().flatten() {
@@ -194,6 +200,7 @@ impl Export<'_> {
                 };
                 written.context("cannot write the file")?;
             }
+
             if timer.has_elapsed(clock.wall_ms()) {
                 (self.report)(&format!(
                     "{}: {} so far",
@@ -203,6 +210,7 @@ impl Export<'_> {
             }
             Ok(())
         });
+
         copied
             .and_then(|copied| copied)
             .with_context(|| node.endpoint.to_string())?;

@@ -101,7 +101,9 @@ pub(super) fn from_file(
         let file = File::open(path).with_context(unreadable)?;
         BatchReader::open(file, ITEM_MAX_BYTES).with_context(unreadable)
     };
-    // No key of a damaged file may reach the target.
+
+    // No key of a damaged file may reach the target, so the whole file is read once before the
+    // import.
     let mut reader = open()?;
     while reader.next_batch().with_context(unreadable)?.is_some() {}
     let total_bytes = reader.position();
@@ -112,14 +114,17 @@ pub(super) fn from_file(
             path.display()
         );
     }
+
     require_larder(server)?;
     warn_of_gateway(server, report)?;
+
     let mut reader = open()?;
     let mut dictionaries = Dictionaries::default();
     let clock = Clock::system();
     let mut copier = Copier::new(NetworkTarget::open(server, false)?, None, true);
     let mut keys = 0;
     let mut timer = ProgressTimer::new(clock.wall_ms());
+
     while let Some(batch) = reader.next_batch().with_context(unreadable)? {
         keys +=
             copier.copy_batch(&expand_batch(batch, &mut dictionaries).with_context(unreadable)?)?;
@@ -131,6 +136,7 @@ pub(super) fn from_file(
             ));
         }
     }
+
     copier.check_evictions()?;
     Ok(output(
         &format!("imported {}", counted(keys, "key")),
@@ -211,6 +217,9 @@ impl LiveImport {
                 .iter()
                 .map(|source| scope.spawn(move || self.copy(source, server, is_only, report)))
                 .collect();
+
+            // `_running` lives until the end of the scope, so the pause is renewed during the
+            // comparison, too.
             let (_running, end) = sync_channel(0);
             let snapshots = self
                 .wait_for_cut_over(sources, &threads, report)
@@ -223,6 +232,7 @@ impl LiveImport {
                         .map(Source::end_stream)
                         .collect::<anyhow::Result<Vec<_>>>()
                 });
+
             // The threads follow their streams until these end, so the join below would wait for
             // ever.
             if snapshots.is_err() {
@@ -231,6 +241,7 @@ impl LiveImport {
                 }
             }
             let copiers = join_all(threads)?.into_iter().flatten();
+
             let mut skipped = SkippedKeys::default();
             let mut threads = Vec::new();
             for ((source, snapshot), mut copier) in sources.iter().zip(snapshots?).zip(copiers) {
@@ -240,9 +251,15 @@ impl LiveImport {
                 }));
             }
             let compared = join_all(threads)?;
+
+            // The sources are the primaries at the start, so the copy may lack keys if a slot has
+            // changed its owner since.
             for source in sources {
                 source.check_slot_owners()??;
             }
+
+            // The summary promises the user the whole pause for the switch of the clients, so the
+            // pause begins anew.
             self.pause(sources, self.pause_seconds)?;
             Ok(self.summary(sources, &compared, &skipped))
         })
@@ -283,6 +300,7 @@ impl LiveImport {
         let mut enter = None;
         let mut timer = ProgressTimer::new(clock.wall_ms());
         let mut is_wanted = self.cuts_over;
+
         while !threads.iter().any(ScopedJoinHandle::is_finished) {
             thread::sleep(POLL);
             is_wanted |= enter
@@ -292,12 +310,14 @@ impl LiveImport {
             if !is_time && !is_wanted {
                 continue;
             }
+
             let is_streaming = sources.iter().all(Source::is_streaming);
             let lag_bytes: Option<u64> = if is_streaming {
                 sources.iter().map(Source::lag_bytes).sum()
             } else {
                 None
             };
+
             if is_time {
                 check_known_slot_owners(sources)?;
                 let (keys, commands) = totals(sources);
@@ -312,6 +332,7 @@ impl LiveImport {
                     false => format!("{} copied", counted(keys, "key")),
                 });
             }
+
             // With an unknown lag, the cut-over only takes longer.
             if is_streaming && lag_bytes.is_none_or(|bytes| bytes <= CAUGHT_UP_BYTES) {
                 if is_wanted {
@@ -339,12 +360,14 @@ impl LiveImport {
                 equal * 100 / (equal + remaining)
             ),
         };
+
         let next = match self.pause_seconds {
             0 => "Switch the clients to the target now.".to_owned(),
             seconds => format!(
                 "The source accepts writes again in {seconds} s: switch the clients to the target now."
             ),
         };
+
         let copied = format!(
             "{} and {}",
             counted(keys, "key"),

@@ -64,6 +64,7 @@ pub(super) fn compare(
         deadline_ms: clock.wall_ms() + seconds * 1000,
         equal_keys: 0,
     };
+
     let (is_complete, total_keys) = match snapshot {
         Some(link) => (
             comparison.compare_snapshot(link)?,
@@ -80,10 +81,12 @@ pub(super) fn compare(
             )
         }
     };
+
     let equal_keys = comparison.equal_keys;
     let remaining_keys = if is_complete {
         0
     } else {
+        // `total_keys` may be outdated, and the summary takes 0 for a complete comparison.
         total_keys.saturating_sub(equal_keys).max(1)
     };
     Ok(Compared {
@@ -142,6 +145,7 @@ impl Comparison<'_> {
                 if self.is_late() {
                     return Ok(false);
                 }
+
                 let select = OwnedArgs::from_slices(&["SELECT", &db.to_string()]);
                 let scan =
                     OwnedArgs::from_slices(&["SCAN", &cursor, "COUNT", &KEYS_PER_STEP.to_string()]);
@@ -152,6 +156,7 @@ impl Comparison<'_> {
                 else {
                     bail!("invalid reply to SCAN");
                 };
+
                 let keys: Vec<DbKey> = strings_of(names)
                     .into_iter()
                     .map(|name| (*db, name.into()))
@@ -162,6 +167,7 @@ impl Comparison<'_> {
                     .zip(values)
                     .filter_map(|(key, value)| Some((key, value?)));
                 self.compare_keys(&originals.collect::<Vec<_>>())?;
+
                 cursor = text_of(&next).context("invalid reply to SCAN")?;
                 if cursor == "0" {
                     break;
@@ -187,6 +193,7 @@ impl Comparison<'_> {
                     originals.push(((db, key.name.into()), value));
                 }
             }
+
             for originals in originals.chunks(KEYS_PER_STEP) {
                 if self.is_late() {
                     // Only an error ends the transfer.
@@ -197,6 +204,7 @@ impl Comparison<'_> {
             }
             Ok(())
         })?;
+
         if is_complete {
             visited.map(|()| true)
         } else {
@@ -212,6 +220,7 @@ impl Comparison<'_> {
                 .extend(VALUE_COMMANDS.map(|name| Request::for_key(db, &[name.as_bytes(), key])));
         }
         let replies = self.copier.target().run(&requests)?;
+
         let now_ms = self.clock.wall_ms();
         let horizon_ms = now_ms + EXPIRING_MS;
         for (((_, key), original), replies) in
@@ -219,6 +228,7 @@ impl Comparison<'_> {
         {
             let copy = FetchedValue::from_replies(replies, now_ms)
                 .context("the target refuses to read a key")?;
+
             // The summary names a value that Larder cannot read among the skipped keys.
             let Ok(digest) = digest_of(&original.value, horizon_ms) else {
                 continue;
@@ -231,6 +241,7 @@ impl Comparison<'_> {
                 copy.expires_at_ms.is_some() == original.expires_at_ms.is_some()
                     && digest_of(&copy.value, horizon_ms).is_ok_and(|own| own == digest)
             };
+
             if !has_expired && !copy.is_some_and(is_equal) {
                 let name = key.escape_ascii();
                 bail!(

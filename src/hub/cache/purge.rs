@@ -157,6 +157,7 @@ impl Purge {
         if hub.keyspace.is_reserved(number) {
             return false;
         }
+
         let has_listeners = hub.keyspace_events.enabled_classes() & EventClass::Generic as u32 != 0;
         let mut events = Vec::new();
         let mut removed = 0;
@@ -174,20 +175,26 @@ impl Purge {
                 }
             },
         };
+
         let mut db = shard.existing_db_mut(self.db);
         if let Some(db) = db.as_mut().filter(|_| from == PurgeCursor::default()) {
             self.target.revoke_fills(db);
         }
         *cursor = db.and_then(|db| self.target.purge_step(db, from, now.as_millis(), visitor));
+
         if events.is_empty() {
             drop(shard);
         } else {
             hub.keyspace_events.unlock_and_publish(shard, events);
         }
+
+        // The sum is raised before `shards_left` falls, so a thread that sees the end of the purge
+        // also sees all its removals.
         if removed > 0 {
             self.removed.fetch_add(removed, Ordering::Relaxed);
             hub.purges.removed.fetch_add(removed, Ordering::Relaxed);
         }
+
         hub.send_background_invalidations(now);
         if cursor.is_none() {
             self.shards_left.fetch_sub(1, Ordering::Release);

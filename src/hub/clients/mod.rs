@@ -453,6 +453,7 @@ impl Client {
         if self.is_killed() {
             return PushOutcome::Disconnected;
         }
+
         let count = |part: Bytes| {
             // Others must not be evicted for the messages of a client that is exempt.
             if part.len() < SHARED_REPLY_MIN || self.has(flag::NO_EVICT) {
@@ -468,6 +469,7 @@ impl Client {
                 tail: tail.map(count),
             }
         };
+
         match self
             .outbox
             .push(frame, self.output_bytes.load(Ordering::Relaxed), limit, now)

@@ -20,6 +20,7 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now: UnixTime) -> Vec<Even
             ..Event::new(id, now, EventKind::Recovered, text)
         });
     }
+
     for old in &before.members {
         match after.member(old.id).map(|new| new.absence) {
             None => events.push(removal(before, old, now)),
@@ -37,6 +38,7 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now: UnixTime) -> Vec<Even
             Some(_) => {}
         }
     }
+
     for new in after.present() {
         match before.member(new.id) {
             None => events.push(join(after, new, now)),
@@ -106,6 +108,7 @@ fn departure(before: &SlotTable, member: &Member, absence: Absence, now: UnixTim
         MembershipState::Restarting => (EventKind::Stopped, "stopped for a restart".to_owned()),
         MembershipState::Draining => (EventKind::Stopped, "stopped during its drain".to_owned()),
     };
+
     if owned > unreplicated {
         text += &format!(
             "; replicas take over {}",

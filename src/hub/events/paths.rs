@@ -24,6 +24,7 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now: UnixTime) -> Vec<Even
             ..Event::new(id, now, kind, text)
         }
     };
+
     let mut events = Vec::new();
     for path in after.broken_paths() {
         let BrokenPath { from, to, .. } = path;
@@ -35,6 +36,7 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now: UnixTime) -> Vec<Even
             events.push(event(&path, EventKind::PathBroken, text));
         }
     }
+
     // A report also ends when one of its members stops, which has an event of its own.
     let has_stayed = |old: &Member| {
         after

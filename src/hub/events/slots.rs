@@ -74,6 +74,7 @@ impl SlotWatch {
         if !after.is_placed() {
             return None;
         }
+
         let mut moving = SlotSet::default();
         for migration in after.migrations() {
             moving.insert_range(migration.start, migration.end);
@@ -82,6 +83,7 @@ impl SlotWatch {
             self.has_missed_begin = !moving.is_empty();
             return None;
         }
+
         if moving.is_empty() {
             return Some(self.rebalance.take()?.end(after, keys, now));
         }
@@ -89,6 +91,7 @@ impl SlotWatch {
             rebalance.planned = rebalance.planned.union(&moving);
             return None;
         }
+
         let id = before
             .ranges
             .iter()

@@ -75,6 +75,9 @@ impl YoungKeys {
         if now < began + SAMPLE {
             return None;
         }
+
+        // The sample is reset only after `keys` has answered, so a deferred count loses no
+        // evictions.
         let sample_ms = millis(now.since(began));
         let stay = match self.sample_evicted {
             0 => Duration::MAX,
@@ -82,6 +85,7 @@ impl YoungKeys {
         };
         self.sample_began = Some(now);
         let evicted = std::mem::take(&mut self.sample_evicted);
+
         if stay >= YOUNG {
             let ended = self
                 .episode
@@ -92,6 +96,7 @@ impl YoungKeys {
             };
             return ended.is_reported.then_some(change);
         }
+
         let episode = self.episode.get_or_insert(Episode {
             first: began,
             last: now,
@@ -100,6 +105,7 @@ impl YoungKeys {
         });
         episode.last = now;
         episode.evicted += evicted;
+
         if episode.is_reported || now < episode.first + BEGIN {
             return None;
         }

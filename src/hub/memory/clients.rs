@@ -230,14 +230,18 @@ impl Hub {
         let Some(_alone) = memory.eviction.try_lock() else {
             return;
         };
+
         let mut clients = self.clients.list();
         let links = clients.iter().filter(|client| client.is_shared_link());
         let link_bytes = links.map(|link| memory.freed_by(link)).sum::<i64>();
         let mut excess_bytes = memory.bytes().cast_signed() - max_bytes;
+        // The end of a shared link would hit all the clients that it serves. So these links are
+        // spared, unless they alone exceed the bound by more than half.
         if link_bytes <= max_bytes + max_bytes / 2 {
             clients.retain(|client| !client.is_shared_link());
             excess_bytes -= link_bytes;
         }
+
         let awaiting = clients
             .iter()
             .filter(|client| client.has(flag::AWAITS_REMOVED));
@@ -259,6 +263,7 @@ impl Hub {
             let can_repeat = !client.has(flag::AWAITS_REMOVED);
             Reverse((client.has(flag::STRANGER), is_large, can_repeat, bytes))
         });
+
         for (rank, client) in clients.iter().enumerate() {
             if excess_bytes <= 0 {
                 break;

@@ -38,6 +38,7 @@ impl Hub {
             is_settled: true,
             evicts: self.keyspace.evicts(),
         };
+
         if self.cluster.router.is_clustered() {
             let view = self.cluster.router.view();
             // A division visits all slots. Far from the limit nobody has a debt, so a rough result
@@ -52,13 +53,17 @@ impl Hub {
                 budget.data / step * step,
                 budget.limit,
             );
+
             let is_known = self.process.grants.read().basis == basis;
             let divided = if is_known { None } else { self.divide(&view) };
             let mut grants = self.process.grants.write();
             if let Some(divided) = divided {
                 *grants = Grants { basis, ..divided };
+                // The division has set the copies and the stray bytes in the ledger, so the earlier
+                // budget is outdated.
                 budget = ledger.budget();
             }
+
             let table = &view.table;
             grants.is_settled = table.is_placed()
                 && !table.awaits_node(self.clock.unix_time())
@@ -70,6 +75,7 @@ impl Hub {
                 ..situation
             };
         }
+
         ledger.tick(budget, situation);
     }
 
@@ -83,12 +89,14 @@ impl Hub {
         let mut holdings = vec![Holding::default(); members.len()];
         let mut grants = Grants::default();
         let mut stray_bytes = 0;
+
         for number in 0..keyspace.shards() {
             let map = keyspace.shard_map().of_shard(number);
             let shard = keyspace.try_lock_for(number, BACKGROUND_LOCK_WAIT)?;
             let Some((_, db)) = shard.dbs().next() else {
                 continue;
             };
+
             grants.evictable_bytes += db.evictable_bytes() as i64;
             let entry_bytes = db.mean_entry_bytes();
             for local in map.local_slots() {
@@ -106,6 +114,7 @@ impl Hub {
                     stray_bytes += bytes;
                     continue;
                 };
+
                 if slot.is_hash_slot() {
                     holding.hash_slots += 1;
                     holding.hash_bytes += bytes;
@@ -114,11 +123,13 @@ impl Hub {
                 }
             }
         }
+
         let bytes = |holding: &Holding| holding.hash_bytes + holding.database_bytes;
         keyspace.ledger.set_stray(stray_bytes);
         keyspace
             .ledger
             .set_copies(holdings.iter().map(bytes).sum::<i64>() - bytes(&holdings[own]));
+
         grants.surpluses = members
             .iter()
             .map(|member| member.id)

@@ -26,6 +26,7 @@ impl Hub {
         self.keyspace
             .tick_curve(self.stats.reads(), now.as_millis());
         self.keyspace.tick_compression(now.as_millis());
+
         let share_bytes = config.shared_limit_bytes();
         self.tracking.set_max_bytes(share_bytes as usize);
         // One large script may exceed the share until the next one arrives. Other clients must not
@@ -43,14 +44,17 @@ impl Hub {
             .memory
             .threads_bytes
             .store(threads_bytes, Ordering::Relaxed);
+
         self.clients
             .memory
             .awaits_victims
             .store(false, Ordering::Relaxed);
         self.balance_clients(&config);
+
         if !self.persistence.has(Restriction::Loading) {
             self.tick_ledger();
         }
+
         let Some(removals) = self.keyspace.removals_unless_busy() else {
             return;
         };

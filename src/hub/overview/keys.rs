@@ -94,6 +94,7 @@ impl KeyExaminer {
                 sums.add(entry);
             }
         }
+
         // A sampled entry stands for many others. These keys were chosen on purpose, so each stands
         // only for itself.
         hub.keyspace.sample_entries(&mut self.rng, |entry| {
@@ -102,6 +103,7 @@ impl KeyExaminer {
                 sums.add(entry);
             }
         });
+
         let mut usage = KeyUsage {
             keys: (0..hub.config.load().databases as usize)
                 .map(|db| hub.keyspace.entries(db) as u64)
@@ -114,6 +116,7 @@ impl KeyExaminer {
             },
             ..KeyUsage::default()
         };
+
         for hot in hot
             .iter()
             .take(ROWS_MAX)
@@ -127,6 +130,7 @@ impl KeyExaminer {
                 per_second: hot.per_second,
             });
         }
+
         for (bytes, (db, name)) in sums.largest.into_iter().rev() {
             usage.largest_keys.push(LargeKey {
                 key: printable(&name),
@@ -134,6 +138,7 @@ impl KeyExaminer {
                 node: node.clone(),
                 bytes,
             });
+            // The next sample would probably miss this key, so the next call measures it.
             self.largest.push((db, name));
         }
         usage

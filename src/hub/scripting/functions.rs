@@ -147,6 +147,7 @@ impl LibrarySet {
         } else {
             self
         };
+
         let mut bytes = kept.bytes;
         let mut replaced = HashSet::new();
         for old in libraries
@@ -160,12 +161,14 @@ impl LibrarySet {
                 bytes -= old.bytes();
             }
         }
+
         let mut names = HashSet::new();
         for library in libraries {
             bytes += library.bytes();
             if bytes > LIBRARIES_MAX_BYTES {
                 return Err(LibraryError::TooLarge);
             }
+
             for function in &library.functions {
                 let name = function.name.to_ascii_lowercase();
                 let is_taken = kept

@@ -231,6 +231,7 @@ impl TrackingTable {
         if let Some(at) = self.find(key, hash) {
             return self.add_reader(at, reader, is_gone);
         }
+
         let Some(at) = self.allocate_entry() else {
             return CountDelta::default();
         };
@@ -249,11 +250,13 @@ impl TrackingTable {
             ..TrackedKey::vacant()
         };
         self.heap_bytes += heap_bytes;
+
         match older {
             NONE => self.oldest = at,
             older => self.entry_mut(older).younger = at,
         }
         self.youngest = at;
+
         let Self {
             index,
             chunks,
@@ -268,6 +271,7 @@ impl TrackingTable {
             )
         };
         index[Self::index_part(hash)].insert_unique(hash, at, hash_of);
+
         self.keys += 1;
         self.items += 1;
         CountDelta { keys: 1, items: 1 }
@@ -400,6 +404,7 @@ impl TrackingTable {
         if let Some(more) = &mut entry.other_readers {
             more.0.retain(|&known| !is_gone(known));
         }
+
         if is_gone(entry.first_reader) {
             match entry.other_readers.as_mut().and_then(|more| more.0.pop()) {
                 Some(other) => entry.first_reader = other,
@@ -413,6 +418,7 @@ impl TrackingTable {
                 }
             }
         }
+
         if entry
             .other_readers
             .as_ref()
@@ -494,6 +500,7 @@ impl TrackingTable {
             older = at;
             at = entry.younger;
         }
+
         assert_eq!(self.youngest, older);
         assert_eq!(
             (self.keys, self.items, self.heap_bytes),

@@ -35,6 +35,7 @@ pub(crate) fn render<'a>(metrics: impl IntoIterator<Item = (&'a Metric, Vec<Seri
             Kind::Gauge => recorder.describe_gauge(metric.name.into(), None, metric.help.into()),
             Kind::Histogram => all.sort_unstable_by(|left, right| left.labels.cmp(&right.labels)),
         }
+
         let mut histograms = String::new();
         for series in &all {
             let key = key(metric, &series.labels);
@@ -51,18 +52,21 @@ pub(crate) fn render<'a>(metrics: impl IntoIterator<Item = (&'a Metric, Vec<Seri
                 }
             }
         }
+
         // The recorder describes only the metrics of which it has a series.
         if metric.kind == Kind::Histogram || all.is_empty() {
             texts.push(description(metric) + &histograms);
         }
     }
+
     // The recorder's counters are integers, so one of seconds is a gauge to it. Only counters are
     // named `_total`.
     let recorded = recorder
         .handle()
         .render()
         .replace("_total gauge\n", "_total counter\n");
-    // Its order changes with each scrape. An empty line follows each metric.
+    // The recorder's order changes with each scrape, so its text is sorted here. It writes an empty
+    // line after each metric.
     texts.extend(recorded.split_terminator("\n\n").map(with_sorted_lines));
     texts.cold_sort();
     texts.concat()
@@ -109,6 +113,7 @@ fn write_histogram(text: &mut String, key: &Key, histogram: &Histogram) {
         histogram.count,
         None,
     );
+
     write_metric_line(
         text,
         name,

@@ -65,6 +65,7 @@ impl PageAccess {
             to: local.ip(),
             has_certificate,
         });
+
         let client = Client::detached_between(
             address.to_string(),
             local.to_string(),
@@ -72,6 +73,7 @@ impl PageAccess {
         );
         let mut session = Session::new(client, false);
         login::reset(hub, &mut session);
+
         if let Some(credentials) = &viewer.login {
             // The password is not checked, so it cannot be guessed where the client port is closed.
             if !is_admitted {
@@ -82,6 +84,7 @@ impl PageAccess {
                 );
                 return Err(Refusal::NoClientPort);
             }
+
             let name = if credentials.user.is_empty() {
                 DEFAULT_USER
             } else {
@@ -106,6 +109,7 @@ impl PageAccess {
                 },
             )?;
         }
+
         let Some(user) = session
             .login
             .user
@@ -120,6 +124,7 @@ impl PageAccess {
                 Ok(false)
             };
         }
+
         // A foreign site can point its own name to this address, and then read the page with its
         // visitor's browser. It can also send a password, and any password fits a user without one.
         Ok(!user.is_open() || !viewer.uses_dns_name)
@@ -140,6 +145,7 @@ impl PageAccess {
         if group.forgiven_ms > now_ms + u64::from(FREE_ATTEMPTS) * ATTEMPT_DELAY_MS {
             return Err(Refusal::TooManyAttempts);
         }
+
         let login = self.hasher.hash_one((from, user));
         let is_repeated = group.audited_login == login && now_ms < group.audited_until_ms;
         if !log_in(is_repeated) {
@@ -148,6 +154,7 @@ impl PageAccess {
             group.audited_until_ms = 0;
             return Err(Refusal::WrongPassword);
         }
+
         if !is_repeated {
             group.audited_login = login;
             group.audited_until_ms = now_ms + LOGIN_AUDIT_PERIOD_MS;

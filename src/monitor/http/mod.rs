@@ -165,6 +165,7 @@ impl HttpServer {
             .thread_name("larder-metrics")
             .thread_keep_alive(RENDERER_IDLE_MAX)
             .build()?;
+
         let mut local_addrs = Vec::new();
         let mut listeners = Vec::new();
         for one in bound {
@@ -174,6 +175,7 @@ impl HttpServer {
                 local_addrs.push(address);
             }
         }
+
         let (stop, stopped) = watch::channel(false);
         let thread = thread::Builder::new()
             .name("larder-http".to_owned())
@@ -229,6 +231,7 @@ async fn serve(listener: TcpListener, sources: HttpSources, shutdown: impl Futur
     // Dropped with all its tasks at the end of this function.
     let mut connections = JoinSet::new();
     tokio::pin!(shutdown);
+
     loop {
         let accepted = tokio::select! {
             biased;
@@ -236,6 +239,7 @@ async fn serve(listener: TcpListener, sources: HttpSources, shutdown: impl Futur
             accepted = listener.accept() => accepted,
         };
         while connections.try_join_next().is_some() {}
+
         match accepted {
             Ok((socket, from)) => {
                 let pages = pages.clone();
@@ -322,6 +326,7 @@ async fn connection(socket: TcpStream, address: SocketAddr, pages: Pages) {
             )
             .await;
         };
+
         let socket = TlsAcceptor::from(config).accept(socket).await?;
         let ends = HttpPeer {
             has_certificate: socket.get_ref().1.peer_certificates().is_some(),
@@ -337,6 +342,7 @@ async fn connection(socket: TcpStream, address: SocketAddr, pages: Pages) {
         )
         .await
     };
+
     match timeout(Duration::from_millis(HTTP_CONNECTION_MAX_MS), served).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => debug!("HTTP port: {error}"),
@@ -370,6 +376,7 @@ async fn route(request: Request<Incoming>, pages: &Pages, peer: Peer) -> Respons
             .insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return refusal;
     }
+
     match request.uri().path() {
         "/metrics" | "/overview.json" if !peer.may_read => response(
             StatusCode::FORBIDDEN,

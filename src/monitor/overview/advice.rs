@@ -45,12 +45,14 @@ pub(crate) fn advise<'a>(
             };
         }
     };
+
     let limit_bytes: f64 = curves.iter().map(|curve| curve.limit_bytes as f64).sum();
     let curve: [CurvePoint; FACTORS.len()] = std::array::from_fn(|at| CurvePoint {
         factor: FACTORS[at],
         limit_bytes: (limit_bytes * FACTORS[at]) as u64,
         hit_ratio: prediction.hit_ratios[at],
     });
+
     let mut sentences = describe(&curve);
     if has_cliff(&curve)
         && let Some(keys) = curves
@@ -68,6 +70,7 @@ pub(crate) fn advise<'a>(
             "The sample is small or young, so these numbers may be off by a few points.".into(),
         );
     }
+
     Advice {
         curve: curve.into(),
         sentences,
@@ -165,6 +168,7 @@ fn describe(curve: &[CurvePoint; FACTORS.len()]) -> Vec<String> {
     let bytes = |point: CurvePoint| size(point.limit_bytes.abs_diff(present.limit_bytes));
     let difference = |point: CurvePoint| (point.hit_ratio - present.hit_ratio).abs();
     let points = |point: CurvePoint| format!("{:.1} points", difference(point) * 100.0);
+
     let less = if difference(quarter) < DIFFERENCE_MIN {
         format!(
             "A quarter of the memory, {}, would give the same hit ratio.",
@@ -185,6 +189,7 @@ fn describe(curve: &[CurvePoint; FACTORS.len()]) -> Vec<String> {
             points(far)
         )
     };
+
     let more = if difference(quadruple) < DIFFERENCE_MIN {
         "More memory would gain nothing.".into()
     } else {
@@ -196,6 +201,7 @@ fn describe(curve: &[CurvePoint; FACTORS.len()]) -> Vec<String> {
             points(quadruple)
         )
     };
+
     let now = format!(
         "The hit ratio is {:.1} % with {}.",
         present.hit_ratio * 100.0,
@@ -266,11 +272,13 @@ fn suggest_rule(row: &PrefixRow, names_database: bool) -> Option<SuggestedRule> 
     if !has_stampedes && !lacks_ttls {
         return None;
     }
+
     let mut reasons = Vec::new();
     let mut command = format!("PREFIX SET \"{prefix}\"");
     if names_database {
         command += &format!(" DB {}", row.db);
     }
+
     if has_stampedes {
         reasons.push(format!(
             "About {} loads for \"{prefix}\" were needless, because several clients missed a key at once. With GUARD, \
@@ -290,6 +298,7 @@ fn suggest_rule(row: &PrefixRow, names_database: bool) -> Option<SuggestedRule> 
         ));
         command += &format!(" TTL {TTL_SECONDS}");
     }
+
     Some(SuggestedRule {
         reason: reasons.join(" "),
         command,

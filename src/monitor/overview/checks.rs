@@ -45,6 +45,7 @@ pub(crate) fn own_setup(hub: &Hub, refusals: Option<Refusals>) -> Setup {
             has_failed: save.error.is_some(),
         }
     });
+
     let first_expiry = hub
         .security
         .certificate_expiries()
@@ -54,6 +55,7 @@ pub(crate) fn own_setup(hub: &Hub, refusals: Option<Refusals>) -> Setup {
         parameter: expiry.parameter.to_owned(),
         expires_ms: expiry.at_ms,
     });
+
     Setup {
         settings: shared_settings(&config),
         snapshot,
@@ -99,6 +101,7 @@ fn shared_settings(config: &Config) -> BTreeMap<String, String> {
         {
             continue;
         }
+
         let text = param.print(config);
         let value = if text.is_empty() {
             "empty".to_owned()
@@ -221,6 +224,7 @@ fn check_settings(nodes: &[CheckedNode<'_>]) -> Option<Check> {
     if nodes.len() < 2 {
         return None;
     }
+
     // A parameter that the release of a node lacks is no difference.
     let mut parameters: BTreeMap<&str, BTreeMap<&str, Vec<&str>>> = BTreeMap::new();
     for node in nodes {
@@ -234,12 +238,14 @@ fn check_settings(nodes: &[CheckedNode<'_>]) -> Option<Check> {
         }
     }
     parameters.retain(|_, values| values.len() > 1);
+
     let Some((name, values)) = parameters.pop_first() else {
         return Some(passed(
             "Settings",
             format!("The {} nodes have the same settings", nodes.len()),
         ));
     };
+
     let mut values: Vec<(&str, Vec<&str>)> = values.into_iter().collect();
     // The rarest value is the likely mistake.
     values.cold_sort_by_key(|(_, names)| names.len());
@@ -255,6 +261,7 @@ fn check_settings(nodes: &[CheckedNode<'_>]) -> Option<Check> {
         let others: Vec<&str> = parameters.into_keys().collect();
         finding += &format!("; the nodes also differ in {}", list(&others));
     }
+
     let next_step = if PARAMS
         .iter()
         .any(|param| param.name == name && param.mutable)
@@ -283,6 +290,7 @@ fn check_snapshots(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
         let next_step = "Remove the cause that the log names, then run BGSAVE there";
         return Some(failed("Snapshot", finding, next_step.to_owned()));
     }
+
     let (name, oldest) = snapshots().min_by_key(|(_, last)| last.saved_ms)?;
     let age = oldest
         .saved_ms
@@ -338,6 +346,7 @@ fn check_certificates(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
         .filter(|(_, certificate)| *certificate == first)
         .map(|(name, _)| name)
         .collect();
+
     let when = match first.expires_ms.checked_sub(now_ms) {
         Some(left_ms) => format!("expires in {}", duration(left_ms)),
         None => format!("has expired {} ago", duration(now_ms - first.expires_ms)),
@@ -347,6 +356,7 @@ fn check_certificates(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
         first.parameter,
         list(&names)
     );
+
     if first.expires_ms >= now_ms + EXPIRY_WARNING_MS {
         return Some(passed("Certificate", finding));
     }

@@ -47,12 +47,14 @@ impl GainEstimator {
         if config.debug_compress_all || !is_half_full && config.compression != Compression::Yes {
             return Gain::Unknown;
         }
+
         if is_off != self.was_off {
             *self = Self {
                 was_off: is_off,
                 ..Self::default()
             };
         }
+
         if let Some(ended) = self
             .running
             .as_mut()
@@ -62,6 +64,7 @@ impl GainEstimator {
             // A panic was already reported by its thread.
             self.latest = Some(ended.unwrap_or_default());
         }
+
         let now_ns = hub.clock.mono_ns();
         if self.running.is_none() && now_ns >= self.due_ns {
             // Nobody has asked for a while, so the last result may describe other keys.
@@ -89,6 +92,7 @@ fn estimate(keyspace: &Keyspace, is_off: bool) -> Gain {
             saved_bytes,
         };
     }
+
     let Obstacles {
         large_bytes,
         long_bytes,
@@ -126,6 +130,7 @@ pub(crate) fn add_warnings(advice: &mut Advice, nodes: impl Iterator<Item = Stor
         "values that the client has compressed or encrypted. Larder gains more if the client sends them plain; the guide to compression names the settings.",
         "keys that a rule with `COMPRESS no` exempts.",
     ];
+
     let mut all_bytes = 0.0;
     let mut sums = [0.0; REASONS.len()];
     for node in nodes.clone() {
@@ -147,6 +152,7 @@ pub(crate) fn add_warnings(advice: &mut Advice, nodes: impl Iterator<Item = Stor
             *sum += bytes.min(used_bytes) as f64;
         }
     }
+
     for (bytes, reason) in sums.into_iter().zip(REASONS) {
         let percent = 100.0 * bytes / all_bytes;
         if percent >= OBSTACLE_PERCENT_MIN {
@@ -155,6 +161,7 @@ pub(crate) fn add_warnings(advice: &mut Advice, nodes: impl Iterator<Item = Stor
             ));
         }
     }
+
     let lacking_bytes = nodes
         .clone()
         .map(|node| node.lacking_bytes)
@@ -165,6 +172,7 @@ pub(crate) fn add_warnings(advice: &mut Advice, nodes: impl Iterator<Item = Stor
             size(lacking_bytes)
         ));
     }
+
     if nodes.into_iter().any(|node| node.mixes_users) {
         advice.sentences.push(
             "Some users may read only certain keys, but compression does not separate users who distrust each other. Give \
@@ -190,6 +198,7 @@ pub(crate) fn add_advice(advice: &mut Advice, gains: impl Iterator<Item = Gain>)
             }
         }
     }
+
     if saved >= used {
         return;
     }

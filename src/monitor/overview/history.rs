@@ -80,6 +80,7 @@ impl History {
         if let Some(removals) = hub.keyspace.removals_unless_busy() {
             self.evictions = removals.evicted;
         }
+
         let totals = hub.stats.totals();
         let mut latency = Distribution::default();
         for command in &totals.commands {
@@ -96,6 +97,7 @@ impl History {
             latency,
             used_bytes: hub.keyspace.counted_bytes(),
         };
+
         let now_ms = hub.clock.wall_ms();
         self.recent.record(&counters, now_ms);
         self.hour.record(&counters, now_ms);
@@ -190,10 +192,12 @@ impl Recorder {
             self.before = now.clone();
             return;
         }
+
         let steps = end.saturating_sub(known_end);
         if steps == 0 {
             return;
         }
+
         // More than one step has passed if this process was paused or starved.
         for (at, column) in counts_mut(&mut self.series).into_iter().enumerate() {
             let count = now.counts[at].saturating_sub(self.before.counts[at]);
@@ -207,6 +211,7 @@ impl Recorder {
             .ceil() as u64;
         self.series.p99_us.resize(length, p99_us);
         self.series.used_bytes.resize(length, now.used_bytes);
+
         drop_oldest(&mut self.series, length.saturating_sub(steps_max as usize));
         self.before = now.clone();
     }

@@ -75,6 +75,7 @@ impl Reports {
             let former: Vec<&Series> = former.iter().copied().map(series_of).collect();
             history::sum(resolution, &current, &former)
         };
+
         let nodes = node_rows(&view, &current, &former);
         let layout = view.table.map(|table| Layout::new(table, &nodes));
         let prefixes = merge_prefixes(&current);
@@ -87,6 +88,7 @@ impl Reports {
             })
             .collect();
         let health = worst_health(&view.health, &current);
+
         let mut overview = Overview {
             at_ms: view.now_ms,
             source: current
@@ -143,9 +145,11 @@ impl Reports {
             prefixes,
             waits: waits::merge(current.iter().flat_map(|report| &report.waits)),
         };
+
         overview
             .checks
             .splice(..0, checks::check_losses(&overview.events, view.now_ms));
+
         waits::add_advice(&mut overview.advice, &overview.waits);
         if overview.advice.curve.is_empty() {
             overview
@@ -161,6 +165,7 @@ impl Reports {
             &mut overview.advice,
             current.iter().map(|report| report.storage),
         );
+
         overview.stop_obstacle = stop_obstacle(&overview, health, view.stop_obstacle);
         overview
     }
@@ -196,6 +201,7 @@ fn node_rows(view: &OwnView<'_>, current: &[&Report], former: &[&Report]) -> Vec
                 .map(|member| member_row(member, &sources)),
         );
     }
+
     // A single server has no table, and a node is not in it before it has joined.
     if let Some(own) = current.first()
         && view
@@ -209,6 +215,7 @@ fn node_rows(view: &OwnView<'_>, current: &[&Report], former: &[&Report]) -> Vec
             ..reported_row(own)
         });
     }
+
     // The length comes first, so that `cache-10` follows `cache-9`.
     rows.cold_sort_by_key(|row| (row.name.len(), row.name.clone(), row.id.clone()));
     rows

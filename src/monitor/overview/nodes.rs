@@ -52,6 +52,7 @@ pub(crate) fn member_row(member: &Member, sources: &ClusterSources<'_>) -> NodeR
             }
         }
     };
+
     let mut row = NodeRow {
         name: member.name.clone(),
         id: member.id.to_string(),
@@ -67,6 +68,7 @@ pub(crate) fn member_row(member: &Member, sources: &ClusterSources<'_>) -> NodeR
         replica_slots: table.in_sync_slots(member.id).hash_part().len() as u32,
         ..known
     };
+
     // A node that is about to return knows more than the table, which still has it as absent.
     if matches!(row.condition, Condition::Starting | Condition::Waiting) {
         return row;
@@ -78,6 +80,7 @@ pub(crate) fn member_row(member: &Member, sources: &ClusterSources<'_>) -> NodeR
     } else if member.state == MembershipState::Draining && row.load.is_some() {
         row.condition = Condition::Draining;
     }
+
     if row.waits_for.is_empty() {
         row.waits_for = awaited_by_table(member, row.slots, sources);
     }
@@ -140,6 +143,7 @@ impl<'a> Layout<'a> {
                 _ => runs.push(run),
             }
         }
+
         if runs.is_empty() {
             runs.push(SlotRun {
                 start: 0,

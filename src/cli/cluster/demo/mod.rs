@@ -112,9 +112,10 @@ fn supervise(
     let mut crash_second = Some(args.crash_after).filter(|second| *second > 0);
     let mut restart_seconds = [None; NODES];
     let mut since_crash = Outcomes::default();
+
     while stop.recv_timeout(WATCH_INTERVAL).is_err() {
-        // They are taken before the look at the nodes, so that none from after a crash is dropped
-        // below.
+        // The outcomes are dropped below if all nodes run. They are taken before the look at the
+        // nodes, so that none from after a crash is dropped.
         since_crash.add(std::mem::take(&mut outcomes.lock()));
         let now_second = clock.mono_ns() / 1_000_000_000;
         if crash_second.is_some_and(|second| second <= now_second) {
@@ -122,12 +123,15 @@ fn supervise(
             tell(format!("the demo kills {}", last.name))?;
             last.kill();
         }
+
         for (node, restart_second) in nodes.iter_mut().zip(&mut restart_seconds) {
             if node.has_just_ended()? {
-                // Ctrl-C reaches the nodes, too.
+                // Ctrl-C reaches the nodes, too, so a node may end just before the demo gets the
+                // signal. That is no crash.
                 if stop.recv_timeout(POLL_INTERVAL).is_ok() {
                     return Ok(());
                 }
+
                 // A second crash before the healing could lose the quorum.
                 crash_second = None;
                 *restart_second = Some(now_second + DOWN_SECONDS);
@@ -136,6 +140,7 @@ fn supervise(
                     node.name
                 ))?;
             }
+
             if restart_second.is_some_and(|second| second <= now_second) {
                 *restart_second = None;
                 if !args.no_traffic {
@@ -149,9 +154,11 @@ fn supervise(
                 ))?;
             }
         }
+
         if restart_seconds.iter().all(Option::is_none) {
             since_crash = Outcomes::default();
         }
+
         // A node that has just started knows little of the cluster. If the oldest one does not
         // answer, the next round asks again.
         let running = nodes.iter().filter(|node| node.pid().is_some());
@@ -187,6 +194,7 @@ fn introduction(nodes: &[Node], args: &DemoArgs) -> String {
             gateway.number, client.number, page.number
         );
     }
+
     let port = args.port;
     let last = &nodes[NODES - 1];
     let ideas = [
@@ -208,6 +216,7 @@ fn introduction(nodes: &[Node], args: &DemoArgs) -> String {
     for (command, effect) in ideas {
         text += &format!("  {command:<39}  # {effect}\n");
     }
+
     text += &format!(
         "\nredis://127.0.0.1:{port}/1 behaves like one Redis. Use it for queues, rate limiters, and when in doubt.\n\
          redis://127.0.0.1:{port}/0 spreads a plain cache over all nodes.\n"
@@ -221,5 +230,6 @@ fn introduction(nodes: &[Node], args: &DemoArgs) -> String {
             args.crash_after, last.name
         );
     }
+
     text + "Ctrl-C stops the nodes. Their keys are in memory only. Times are in UTC.\n\n"
 }

@@ -45,6 +45,7 @@ impl Story {
         } else {
             gain(&overview)
         };
+
         let Overview {
             at_ms,
             health,
@@ -59,6 +60,7 @@ impl Story {
             self.has_told_gain = true;
             text += &timed_line(at_ms, false, &gain);
         }
+
         // The reason has numbers that change each second, so only another next step is news.
         if health != HealthStatus::Ok && (health != self.health || next_step != self.next_step) {
             self.is_healing = true;
@@ -70,6 +72,7 @@ impl Story {
         }
         self.health = health;
         self.next_step = next_step;
+
         if let Some(healed) = healed {
             self.is_healing = false;
             text += &timed_line(at_ms, false, &healed);

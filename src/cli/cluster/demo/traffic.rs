@@ -107,6 +107,7 @@ impl Shop {
     fn use_gateway(&mut self, gateway: &ServerTarget) -> anyhow::Result<()> {
         let mut connection = ServerConnection::open(gateway)?;
         connection.call_status(&["CLIENT", "SETNAME", "demo-shop"])?;
+
         loop {
             for kind in &KINDS {
                 let numbers: Vec<u32> = (0..READS_PER_KIND)
@@ -117,16 +118,19 @@ impl Shop {
                     .map(|number| vec!["GET".into(), kind.key(*number)])
                     .collect();
                 let replies = self.pipeline(&mut connection, &reads)?;
+
                 let misses = numbers
                     .into_iter()
                     .zip(replies)
                     .filter(|(_, reply)| *reply == OwnedFrame::Null);
-                // A second fill of a key would look like a stampede.
+                // A number may be drawn twice, and a second fill of its key would look like a
+                // stampede.
                 let mut wanted: BTreeSet<u32> = misses.map(|(number, _)| number).collect();
                 if self.warmed_rounds < WARMING_ROUNDS {
                     let part = kind.keys / WARMING_PARTS;
                     wanted.extend(self.warmed_rounds * part..(self.warmed_rounds + 1) * part);
                 }
+
                 let mut fills = Vec::new();
                 for number in wanted {
                     let value = (kind.value)(&mut self.records, number);
@@ -140,6 +144,7 @@ impl Shop {
                 }
                 self.pipeline(&mut connection, &fills)?;
             }
+
             self.warmed_rounds = WARMING_ROUNDS.min(self.warmed_rounds + 1);
             thread::sleep(PAUSE);
         }

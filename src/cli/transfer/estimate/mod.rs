@@ -108,6 +108,7 @@ pub(crate) fn run(
             (sample, checks)
         }
     };
+
     let skipped = sample.as_ref().ok().and_then(Sample::skipped_line).map(Ok);
     let memory = sample
         .and_then(|sample| sample.summary())
@@ -118,6 +119,7 @@ pub(crate) fn run(
         .chain(checks)
         .chain([Ok(differences::DATABASES.to_owned())])
         .collect();
+
     let exit_code = if parts.iter().all(Result::is_ok) {
         0
     } else {
@@ -143,6 +145,7 @@ fn read_file(path: &Path, config: &Config, report: Report<'_>) -> anyhow::Result
     let clock = Clock::system();
     let mut timer = ProgressTimer::new(clock.wall_ms());
     let mut scale = Scale::new(thresholds(config), clock.wall_ms());
+
     while let Some(batch) = reader.next_batch()? {
         for item in expand_batch(batch, &mut dictionaries)?.items() {
             let (db, item) = item?;
@@ -166,6 +169,7 @@ fn read_file(path: &Path, config: &Config, report: Report<'_>) -> anyhow::Result
                 _ => {}
             }
         }
+
         if timer.has_elapsed(clock.wall_ms()) {
             report(&format!(
                 "{} % of the file",
@@ -173,6 +177,7 @@ fn read_file(path: &Path, config: &Config, report: Report<'_>) -> anyhow::Result
             ));
         }
     }
+
     Ok(Sample {
         measured: scale.finish(),
         weights: vec![1.0],

@@ -97,6 +97,7 @@ pub(super) fn sample(
         unread_keys: 0,
         tagged_keys: BTreeMap::new(),
     };
+
     let mut source_bytes = 0_u64;
     for server in &topology.primaries {
         source_bytes = source_bytes.saturating_add(sampler.add_server(server)?);
@@ -106,6 +107,7 @@ pub(super) fn sample(
         .strata
         .retain(|stratum| only_db.is_none_or(|db| db == stratum.db));
     sampler.run(seconds, report)?;
+
     let is_partial = sampler
         .strata
         .iter()
@@ -117,8 +119,11 @@ pub(super) fn sample(
     if !is_partial && sampler.scanned_keys() < keys_before / 2 {
         bail!("the source has lost most of its keys meanwhile; try again when the cache is warm");
     }
+
     let mut notes = Vec::new();
     if is_partial && sampler.strata.len() < all_strata {
+        // The source tells its memory only for all databases together, so the sample of some of
+        // them cannot be compared with it.
         source_bytes = 0;
         notes.push(
             "The sample may have missed large keys. That can only be checked for all databases together."
@@ -132,6 +137,7 @@ pub(super) fn sample(
             counted(sampler.unread_keys, "key")
         ));
     }
+
     if is_partial && topology.is_cluster {
         let keys_max = TAG_SHARE_MAX * sampler.scanned_keys() as f64;
         if sampler
@@ -146,6 +152,7 @@ pub(super) fn sample(
                 .to_owned(),
         );
     }
+
     Ok(Sample {
         weights: sampler.strata.iter().map(Stratum::weight).collect(),
         source_bytes,
@@ -161,6 +168,7 @@ impl Sampler {
         let mut connection = ServerConnection::open(server)?;
         // Before Redis 7.2, the sampled keys count as used.
         let _ = connection.call_status(&["CLIENT", "NO-TOUCH", "ON"]);
+
         for (name, line) in connection.call_fields(&["INFO", "keyspace"])? {
             let Some(db) = name
                 .strip_prefix("db")
@@ -179,6 +187,7 @@ impl Sampler {
                 cursor: Some("0".to_owned()),
             });
         }
+
         let memory = connection.call_fields(&["INFO", "memory"])?;
         self.connections.push(connection);
         Ok(memory
@@ -201,11 +210,13 @@ impl Sampler {
             else {
                 break;
             };
+
             let began_ms = self.mono_ms();
             let names = self.scan(number)?;
             let keys = BATCH_KEYS.max(names.len() as u64);
             self.read(number, names)?;
             self.wait_until(began_ms + (keys * 1000).div_ceil(KEYS_PER_SECOND));
+
             if timer.has_elapsed(self.mono_ms()) {
                 report(&format!(
                     "{} keys sampled, at most {} s to go",
@@ -259,6 +270,7 @@ impl Sampler {
             names.iter().map(Vec::as_slice),
             FIRST_SAMPLES,
         )?;
+
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
         for (name, size) in names.into_iter().zip(sizes) {
@@ -268,6 +280,7 @@ impl Sampler {
             let Some(source_bytes) = size else {
                 continue;
             };
+
             let key = SampledKey {
                 stratum,
                 db,
@@ -279,6 +292,7 @@ impl Sampler {
                 self.scale.add_unread(&key);
                 continue;
             }
+
             if batch_bytes + key.source_bytes > BATCH_BYTES {
                 self.read_values(server, std::mem::take(&mut batch))?;
                 batch_bytes = 0;

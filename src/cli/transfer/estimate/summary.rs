@@ -107,6 +107,7 @@ impl Sample {
             total.add(row);
         }
         self.check(&total)?;
+
         let dictionary = Row {
             bytes: self.measured.dictionary_bytes as f64,
             ..Row::titled("(dictionary)")
@@ -114,6 +115,7 @@ impl Sample {
         total.add(&dictionary);
         rows.push(dictionary);
         rows.retain(|row| row.bytes > 0.0);
+
         let keys = counted(total.keys.round() as u64, "key");
         let bound = if total.unread_bytes > UNMEASURED_SHARE_MAX * total.bytes {
             "at most "
@@ -131,6 +133,7 @@ impl Sample {
                 size(total.source_bytes as u64)
             );
         }
+
         let if_known = |number: f64, text: fn(u64) -> String| {
             if number > 0.0 {
                 text(number.round() as u64)
@@ -155,6 +158,7 @@ impl Sample {
              In a cluster, each replica takes as much again.\n",
             table.text()
         );
+
         if total.long_bytes > 0.0 {
             text += &format!(
                 "About {} of the estimate is in values of more than {}, which are too long to be compressed.\n",
@@ -192,6 +196,7 @@ impl Sample {
                 size(PLAIN_BYTES_MIN)
             );
         }
+
         if self.weights.iter().any(|weight| weight.is_infinite()) {
             bail!("some databases were not sampled in time; {LARGER_SAMPLE}");
         }
@@ -226,6 +231,7 @@ impl Sample {
             };
             row.add(&Row::of(tally, weight));
         }
+
         let mut candidates: Vec<Row> = prefixes.into_values().collect();
         candidates.sort_by(|left, right| right.bytes.total_cmp(&left.bytes));
         let all_bytes = others.bytes + candidates.iter().map(|row| row.bytes).sum::<f64>();
