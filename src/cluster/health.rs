@@ -182,6 +182,7 @@ fn outage(seen: &Observations<'_>, working: usize) -> Option<Health> {
     let down = |reason: String, next_step: String| {
         Some(Health::new(HealthStatus::Down, reason, next_step))
     };
+
     if let Some(reason) = seen.missing_lease {
         if let Some(names) = names(seen, |member| seen.unable_to_vote.contains(&member.id)) {
             return down(
@@ -189,6 +190,7 @@ fn outage(seen: &Observations<'_>, working: usize) -> Option<Health> {
                 "free some space there".to_owned(),
             );
         }
+
         let lost = names(seen, |member| {
             seen.voters.contains(&member.id) && seen.unreachable.contains(&member.id)
         });
@@ -213,6 +215,7 @@ fn outage(seen: &Observations<'_>, working: usize) -> Option<Health> {
             ),
         };
     }
+
     let is_serving = |owner: u16| {
         table
             .members
@@ -226,6 +229,7 @@ fn outage(seen: &Observations<'_>, working: usize) -> Option<Health> {
     if unserved.is_empty() {
         return None;
     }
+
     match failures(seen, |member| !is_up(seen, member) && table.owned_ranges(member.id).next().is_some()) {
         Some(failures) => down(
             format!("{} not served, because {failures}", with_verb(&unserved, "is", "are")),
@@ -241,6 +245,7 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
     let degraded = |reason: String, next_step: &str| {
         Some(Health::new(HealthStatus::Degraded, reason, next_step))
     };
+
     let up = table
         .members
         .iter()
@@ -255,6 +260,7 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
             &format!("start the node or a new one; to shrink the cluster instead, run `{drain}`"),
         );
     }
+
     if let Some(reason) = listed(table.present().filter_map(sickness).collect(), "; ") {
         return degraded(
             reason,
@@ -267,12 +273,14 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
             "wait for its return before you stop another node",
         );
     }
+
     if let Some(names) = names(seen, |member| seen.unable_to_vote.contains(&member.id)) {
         return degraded(
             format!("{names} cannot write to dir"),
             "free some space there",
         );
     }
+
     let working = seen
         .voters
         .iter()
@@ -284,6 +292,7 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
             "wait; if it lasts, check the disk and the connections of the newest node",
         );
     }
+
     let lacking = table.under_replicated_slots();
     if lacking.is_empty() {
         return None;
@@ -321,11 +330,13 @@ pub fn assess_paths(table: &SlotTable, own: NodeId) -> Option<Health> {
         }
         ports.push(format!("{} ({})", to.name, to.peer_address));
     }
+
     let reason = listed(phrases, ", ")?;
     let next_step = format!(
         "open the cluster-port of {} to all nodes, or repair the network",
         listed(ports, " and ")?
     );
+
     let counts = |member: &&Member| {
         (member.share() > 0 || member.id == own) && table.is_gateway_cut_off(member.id)
     };
@@ -334,6 +345,7 @@ pub fn assess_paths(table: &SlotTable, own: NodeId) -> Option<Health> {
     for member in &failing {
         slots = slots.union(&table.slots_cut_off_from(member.id));
     }
+
     Some(
         match listed(
             failing.iter().map(|member| member.name.clone()).collect(),

@@ -30,6 +30,7 @@ pub fn place(table: &SlotTable) -> Placement {
     let has_share = |member: &Member| member.is_active() || member.is_restarting() && !has_drain;
     let mut targets = shares(table, &slots, &table.candidates(has_share));
     let homes_of_empty = shares(table, &slots, &table.candidates(Member::is_active));
+
     let mut owners = vec![NO_OWNER; slots.len()];
     for (number, slot) in slots.iter().enumerate() {
         if !table.is_served(slot.owner) {
@@ -38,6 +39,7 @@ pub fn place(table: &SlotTable) -> Placement {
                 false => homes_of_empty[number],
             };
         }
+
         let owner = if owners[number] == NO_OWNER {
             slot.owner
         } else {
@@ -52,6 +54,7 @@ pub fn place(table: &SlotTable) -> Placement {
             targets[number] = owner;
         }
     }
+
     let mut placement = Placement {
         targets: assignments(&targets),
         owners: assignments(&owners),
@@ -79,6 +82,7 @@ pub(super) fn heir(table: &SlotTable, slot: &SlotEntry, target: u16) -> u16 {
         .get(usize::from(slot.owner))
         .filter(|owner| owner.is_awaited());
     let range = slot.to_range(0, 0);
+
     let is_fit = |replica: &Member| match awaited {
         None => replica.is_present() || replica.is_awaited(),
         // If both have stopped together, they are about to return together, and no slot needs to
@@ -92,6 +96,7 @@ pub(super) fn heir(table: &SlotTable, slot: &SlotEntry, target: u16) -> u16 {
         }
         Some(_) => replica.is_present() && !replica.is_restarting(),
     };
+
     let replicas = slot
         .in_sync
         .into_iter()
@@ -143,6 +148,7 @@ fn move_towards_quotas(targets: &mut [u16], slots: &[SlotEntry], candidates: &[C
             .chain(slot.in_sync)
             .filter(has_weight)
     };
+
     let mut needs = Needs::new(targets, candidates);
     for (target, slot) in targets
         .iter_mut()
@@ -152,6 +158,7 @@ fn move_towards_quotas(targets: &mut [u16], slots: &[SlotEntry], candidates: &[C
         let successor = needs.first_in_need(holders(slot)).or(holders(slot).next());
         needs.transfer(target, successor);
     }
+
     let mut members = 0..candidates.len() as u16;
     for number in slots_by_recency(targets, slots).into_iter().flatten() {
         if needs.of(targets[number]) < 0 {
@@ -241,6 +248,7 @@ pub fn hand_overs(
         first.is_some_and(|first| first.source == primary.id)
     };
     let is_urgent = !primary.is_active() || primary.is_sick();
+
     for range in table.owned_ranges(primary.id) {
         let target = table
             .members
@@ -253,6 +261,7 @@ pub fn hand_overs(
         let Some(successor) = fit.min_by_key(|replica| Some(replica.id) != target) else {
             continue;
         };
+
         let is_limited = !is_urgent && !range.is_database() && newcomers.contains(&successor.id);
         if !is_limited {
             hand_overs

@@ -70,11 +70,13 @@ pub(crate) fn place_replicas(
     {
         placement.avoid_full_nodes(out_of_memory);
     }
+
     let mut parts = parts_of(owners, present, stripe_slots);
     parts.retain(|part| usize::from(part.owner) < candidates.len());
     set_positions(&mut parts, candidates.len());
     // In this order, the slots of all owners fill the nodes evenly.
     parts.sort_by_key(|part| part.position);
+
     // Parts with a choice among their present replicas come second, when the loads of the others
     // are known.
     let (surplus, others): (Vec<&mut Part>, Vec<&mut Part>) = parts
@@ -83,9 +85,12 @@ pub(crate) fn place_replicas(
     for part in others.into_iter().chain(surplus) {
         placement.fill(part, true);
     }
+    // New replicas are chosen last, because each costs a copy, and their choice needs the loads of
+    // all present ones.
     for part in &mut parts {
         placement.fill(part, false);
     }
+
     if rebalance != Rebalance::Later {
         // Moves to the preferred node come first: they restore the runs, and a returned node has
         // these copies.
@@ -127,6 +132,7 @@ pub(crate) fn place_by_primary(
             zone,
         )
     });
+
     let mut by_owner = vec![[NO_OWNER; REPLICAS_MAX]; candidates.len()];
     for (at, &owner) in ring.iter().enumerate() {
         let slots = owners.iter().filter(|other| **other == owner).count() as u32;
@@ -139,6 +145,7 @@ pub(crate) fn place_by_primary(
             present,
             replicas: Vec::new(),
         };
+
         while part.replicas.len() < placement.count {
             let needs_new_zone = placement.needs_new_zone(&part);
             let mut following = ring[at..].iter().chain(&ring[..at]).copied();
@@ -150,9 +157,11 @@ pub(crate) fn place_by_primary(
             placement.nodes[usize::from(next)].load += slots;
             part.replicas.push(next);
         }
+
         part.replicas.sort_unstable();
         by_owner[usize::from(owner)][..part.replicas.len()].copy_from_slice(&part.replicas);
     }
+
     let fits = |node: &Node| node.load <= node.limit + node.limit / BY_PRIMARY_OVERFLOW_DIVISOR;
     let replicas_of = |owner: &u16| {
         by_owner
@@ -270,6 +279,7 @@ impl Placement {
         let mut zones: Vec<u64> = has_weight.map(|candidate| candidate.zone).collect();
         zones.sort_unstable();
         zones.dedup();
+
         let owned_by = |zone: &u64| -> u32 {
             let members = candidates
                 .iter()
@@ -278,6 +288,7 @@ impl Placement {
             members.map(|(_, quota)| quota).sum()
         };
         let owned: Vec<(u64, u32)> = zones.iter().map(|zone| (*zone, owned_by(zone))).collect();
+
         let node = |(candidate, quota): (&Candidate, &u32)| {
             let other_zones = owned.iter().filter(|(zone, _)| *zone != candidate.zone);
             let share =
@@ -290,6 +301,7 @@ impl Placement {
                 is_out_of_memory: false,
             }
         };
+
         Self {
             nodes: candidates.iter().zip(&quotas).map(node).collect(),
             zones,
@@ -353,6 +365,7 @@ impl Placement {
                 index,
             }
         };
+
         if is_present && part.present_replicas().count() <= self.count {
             return part
                 .present_replicas()
@@ -361,6 +374,7 @@ impl Placement {
                 .map(choice)
                 .min();
         }
+
         let others = (part.owner + 1..self.nodes.len() as u16).chain(0..part.owner);
         let mut ranked: Vec<u16> = others.filter(is_possible).collect();
         let first = self.run_of(part, &ranked[..ranked.len().min(PARTNERS_MAX)]);

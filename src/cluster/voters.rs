@@ -58,6 +58,7 @@ pub fn choose(current: &[NodeId], members: &[VoterCandidate]) -> Vec<NodeId> {
             chosen.push(spare.remove(best));
         }
     }
+
     while chosen.len() > count {
         chosen.remove(most_represented(&chosen));
     }
@@ -66,11 +67,13 @@ pub fn choose(current: &[NodeId], members: &[VoterCandidate]) -> Vec<NodeId> {
     {
         chosen.push(spare.remove(best));
     }
+
     // An even number of voters tolerates no more failures than one voter less, and needs one more
     // to be up.
     if chosen.len().is_multiple_of(2) && chosen.len() > current.len() {
         spare.extend(chosen.pop());
     }
+
     // A zone with at least two voters more than another gives one of them up.
     while let Some(best) = least_represented(&spare, &chosen) {
         let last = most_represented(&chosen);
@@ -81,10 +84,12 @@ pub fn choose(current: &[NodeId], members: &[VoterCandidate]) -> Vec<NodeId> {
         }
         chosen[last] = spare.remove(best);
     }
+
     if chosen.is_empty() {
         // No member is eligible.
         chosen.extend(members.iter().min_by_key(|member| member.id));
     }
+
     let mut ids: Vec<NodeId> = chosen.iter().map(|member| member.id).collect();
     ids.cold_sort();
     ids

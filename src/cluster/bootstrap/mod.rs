@@ -296,6 +296,7 @@ impl Bootstrap {
         if self.done || from.id == self.config.id {
             return out;
         }
+
         match message {
             BootstrapMessage::RequestPromise { round, durable } => {
                 let SenderIdentity {
@@ -346,6 +347,7 @@ impl Bootstrap {
                 }
             }
         }
+
         out
     }
 
@@ -360,6 +362,7 @@ impl Bootstrap {
             .filter(|seed| !seen(seed))
             .map(|seed| seed.to_string())
             .collect();
+
         let mut text = format!(
             "{} of {} nodes seen",
             view.peers.len() + 1,
@@ -368,6 +371,7 @@ impl Bootstrap {
         if !missing.is_empty() {
             text.push_str(&format!(", unreachable seeds: {}", missing.join(" ")));
         }
+
         if view.unresolved_names > 0 {
             text.push_str(&format!(
                 ", unresolved seed names: {}",
@@ -377,6 +381,7 @@ impl Bootstrap {
                 text.push_str(" (no cluster is created without them)");
             }
         }
+
         match (&self.promises, self.persisted.promise) {
             (Some(promises), _) => {
                 text.push_str(&format!(", {} promises received", promises.len() + 1))
@@ -390,6 +395,7 @@ impl Bootstrap {
             }
             (None, None) => {}
         }
+
         text
     }
 
@@ -483,10 +489,12 @@ impl Bootstrap {
         if find_cluster(view).is_some() {
             return;
         }
+
         if self.promises.is_some() && request.proposer < self.config.id {
             self.abort_round(view, out);
         }
         self.release_if_proposer_lost(now, view, out);
+
         let accept = match self.persisted.promise {
             None => true,
             // It is the same round, or a later one after the proposer aborted this one.
@@ -532,6 +540,7 @@ impl Bootstrap {
         let Some(promise) = self.persisted.promise else {
             return;
         };
+
         if promise.proposer == self.config.id {
             if self.promises.is_none() {
                 self.set_promise(None, out);
@@ -560,6 +569,7 @@ impl Bootstrap {
             return;
         }
         self.retry_at = now + self.config.retry;
+
         match (&self.promises, self.persisted.promise) {
             (Some(promises), _) => {
                 let message = BootstrapMessage::RequestPromise {
@@ -609,6 +619,7 @@ impl Bootstrap {
         if find_cluster(view).is_some() {
             return;
         }
+
         // Only visible nodes count: a dead process can neither vote nor keep its promise.
         let mut promised = vec![(
             self.config.id,
@@ -620,10 +631,12 @@ impl Bootstrap {
                 .get(&peer.id)
                 .map(|&durable| (peer.id, peer.address, durable))
         }));
+
         let waited = now.since(self.started_at);
         if waited < self.bootstrap_delay(view) {
             return;
         }
+
         let seeds = self.seeds(view);
         let expected_nodes = self.config.expected_nodes.max(1);
         let all_seeds = seeds.len() + view.unresolved_names;
@@ -637,6 +650,7 @@ impl Bootstrap {
             return;
         }
         let all_present = are_all_present(&promised, &seeds, all_seeds, expected_nodes);
+
         // This node comes first, because it has the Raft log. Seeds follow, because every other
         // proposer would need their promise.
         let mut voters = promised.clone();
@@ -646,6 +660,7 @@ impl Bootstrap {
         voters.truncate(voter_count(promised.len()));
         let mut members: Vec<NodeId> = promised.iter().map(|&(id, ..)| id).collect();
         members.cold_sort();
+
         self.done = true;
         self.chosen_voters = voters
             .into_iter()

@@ -66,6 +66,8 @@ impl<State: StateMachine> CopyStates<State> {
         event_of: impl Fn([bool; N]) -> Option<State::Event>,
     ) -> Effects<State> {
         let mut effects = Effects::default();
+        // The slots join their new states after the loop, or the event could apply to them a second
+        // time.
         let mut moved = Vec::new();
         for (&from, slots) in &mut self.0 {
             for case in 0..1_usize << N {
@@ -80,6 +82,7 @@ impl<State: StateMachine> CopyStates<State> {
                 let Some(part) = select(slots, facts, are_true) else {
                     continue;
                 };
+
                 let to = next.unwrap_or(from.fallback());
                 effects.forbidden.extend(next.err());
                 if next.is_err() || from.needs_cleanup(event, to) {
@@ -89,6 +92,7 @@ impl<State: StateMachine> CopyStates<State> {
                 moved.push((to, part));
             }
         }
+
         if moved.is_empty() {
             return effects;
         }
@@ -97,6 +101,7 @@ impl<State: StateMachine> CopyStates<State> {
             **slots = slots.union(&part);
         }
         self.0.retain(|_, slots| !slots.is_empty());
+
         let slot_count: usize = self.0.values().map(|slots| slots.len()).sum();
         invariant::check(
             slot_count == ALL_SLOTS_COUNT,

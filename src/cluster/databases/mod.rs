@@ -38,6 +38,7 @@ pub fn first_placement(
             .filter(|at| table.members[*at].accepts_slots())? as u16,
         None => with_fewest_databases(table, table.database_ranges(), &NO_REPLICAS)?,
     };
+
     let mut owners = [NO_OWNER; ALL_SLOTS_COUNT - SLOT_COUNT];
     let mut present = [NO_REPLICAS; ALL_SLOTS_COUNT - SLOT_COUNT];
     for range in table.database_ranges() {
@@ -46,6 +47,7 @@ pub fn first_placement(
     }
     let at = usize::from(slot.number()).checked_sub(SLOT_COUNT)?;
     owners[at] = owner;
+
     let candidates = table.candidates(Member::accepts_slots);
     let replicas = place_replicas(
         &owners,
@@ -55,6 +57,7 @@ pub fn first_placement(
         &[],
         |_, _| false,
     )[at];
+
     let id_of = |index: u16| {
         table
             .members
@@ -89,6 +92,7 @@ pub(super) fn extend_placement(table: &SlotTable, placement: &mut Placement) {
                 ranges[at].target = owner;
             }
         }
+
         let target = next_target(table, &ranges, &ranges[at]);
         ranges[at].target = target;
         // An operator may move the database before the placement is applied, so an unchanged target
@@ -167,12 +171,16 @@ pub(super) fn place_replicas(
             .get(usize::from(index))
             .map(|candidate| candidate.zone)
     };
+
     let mut placed = present.to_vec();
     for (at, &owner) in owners.iter().enumerate() {
+        // `placed` begins with the present replicas, so that those of the later databases count as
+        // copies in the ranks.
         placed[at] = NO_REPLICAS;
         if owner == NO_OWNER {
             continue;
         }
+
         for place in 0..count.min(REPLICAS_MAX) {
             let holders = placed[at].into_iter().chain([owner]);
             let rank = |index: &u16| {
@@ -193,12 +201,14 @@ pub(super) fn place_replicas(
             let is_possible = |index: &u16| {
                 candidates[usize::from(*index)].weight > 0 && !placed[at].contains(index)
             };
+
             let others = (owner + 1..candidates.len() as u16).chain(0..owner);
             placed[at][place] = others
                 .filter(is_possible)
                 .min_by_key(rank)
                 .unwrap_or(NO_OWNER);
         }
+
         placed[at].cold_sort();
     }
     placed

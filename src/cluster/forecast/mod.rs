@@ -178,6 +178,7 @@ impl Situation<'_> {
                 reason,
             })
         };
+
         let staying = self
             .working_voters()
             .filter(|voter| voter.is_active())
@@ -190,10 +191,12 @@ impl Situation<'_> {
         if self.are_voters_changing || self.next_voters(|_| true, None) != self.voters {
             return waits(Awaited::Voters, "the voters are being replaced".to_owned());
         }
+
         if !table.is_placed() {
             let reason = "the members have changed, and the slots have not been placed again";
             return waits(Awaited::Slots, reason.to_owned());
         }
+
         let unserved = table.unserved_slots();
         // A node must not be unready for the slots of another one that is down.
         if started.is_none() && !unserved.is_empty() {
@@ -203,6 +206,7 @@ impl Situation<'_> {
             );
             return waits(Awaited::Slots, reason);
         }
+
         let misplaced =
             started.map_or_else(|| table.misplaced_slots(), |id| table.slots_due_to(id));
         if !misplaced.is_empty() {
@@ -211,6 +215,7 @@ impl Situation<'_> {
                 format!("{} misplaced", with_verb(&misplaced, "is", "are")),
             );
         }
+
         let lacking = table.under_replicated_slots();
         if lacking.is_empty() {
             return None;
@@ -347,6 +352,7 @@ impl Situation<'_> {
                 .len() as u64;
             keys.saturating_mul(own).checked_div(slots)
         };
+
         // An estimate of 0 may only mean that the owners have announced no count.
         let keys = match self
             .table
@@ -359,6 +365,7 @@ impl Situation<'_> {
             keys if hash_slots == *lost => format!("about {}", counted(keys, "key")),
             keys => format!("more than {}", counted(keys, "key")),
         };
+
         format!(
             "{} no copy on a node that stays, so {keys} would be lost",
             with_verb(lost, "has", "have")

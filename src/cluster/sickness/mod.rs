@@ -163,6 +163,7 @@ impl Judge {
             (!member.is_present(), !is_suspect, !member.is_sick())
         });
         sick.truncate(sick_max(table));
+
         let diagnosis = Diagnosis {
             sick: sick
                 .into_iter()

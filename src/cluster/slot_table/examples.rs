@@ -172,6 +172,7 @@ pub(super) fn step(table: &mut SlotTable, newcomers: &BTreeSet<NodeId>, copied: 
             change.slots = batch.to_ranges();
             copied[table.index_of(change.replica).expect("a member")] += batch.len();
         }
+
         if !changes.is_empty() {
             commit(
                 table,
@@ -183,6 +184,7 @@ pub(super) fn step(table: &mut SlotTable, newcomers: &BTreeSet<NodeId>, copied: 
                 },
             );
         }
+
         for (to, slots) in rebalance::hand_overs(table, &primary, newcomers) {
             let slots = slots.to_ranges();
             commit(
@@ -197,6 +199,7 @@ pub(super) fn step(table: &mut SlotTable, newcomers: &BTreeSet<NodeId>, copied: 
             );
         }
     }
+
     table.validate().expect("a valid table");
 }
 
@@ -220,6 +223,7 @@ fn compare_copies(table: &mut SlotTable, primary: NodeProcess) {
             });
         }
     }
+
     if !changes.is_empty() {
         commit(
             table,
@@ -271,6 +275,7 @@ pub fn migrate(table: &mut SlotTable, slot: u16, to: NodeId) {
         joins: true,
         slots: slots.clone(),
     }];
+
     commit(
         table,
         &TableChange::SetInSync {
@@ -280,6 +285,7 @@ pub fn migrate(table: &mut SlotTable, slot: u16, to: NodeId) {
             known: table.version,
         },
     );
+
     commit(
         table,
         &TableChange::HandOver {

@@ -170,6 +170,7 @@ impl SlotTable {
         if !member.levels.contains(self.level) {
             return Err(ChangeError::FormatLevel(self.level));
         }
+
         match self
             .members
             .binary_search_by_key(&member.id, |member| member.id)
@@ -181,6 +182,7 @@ impl SlotTable {
             Err(at) => {
                 self.renumber_members(|index| index + u16::from(usize::from(index) >= at));
                 self.members.insert(at, self.joining(member));
+
                 // The new node replaces its own former self if there is one, or else the node that
                 // is absent longest.
                 let is_open =
@@ -197,6 +199,7 @@ impl SlotTable {
                 }
             }
         }
+
         self.note_changed_members();
         Ok(())
     }
@@ -211,6 +214,7 @@ impl SlotTable {
         if member.incarnation < known.incarnation {
             return Err(ChangeError::Stale);
         }
+
         if member.incarnation == known.incarnation && known.is_present() {
             // The properties may have been sent before a drain began.
             let member = Member {
@@ -226,6 +230,7 @@ impl SlotTable {
             self.members[at] = member;
             return Ok(());
         }
+
         let has_keys =
             member.incarnation == known.incarnation || predecessor == Some(known.incarnation);
         self.members[at] = self.joining(member);
@@ -233,6 +238,7 @@ impl SlotTable {
             self.drop_keys_of(at);
             return Ok(());
         }
+
         // Its streams have ended, so its copies and those of its slots must be compared again.
         let version = self.version + 1;
         if predecessor.is_some() {
@@ -243,6 +249,7 @@ impl SlotTable {
             });
             return Ok(());
         }
+
         self.end_streams_to(at, StoppedCopies::Leave);
         self.edit_all(|slot| {
             if usize::from(slot.owner) == at {
@@ -303,6 +310,7 @@ impl SlotTable {
             let Some(at) = self.index_of(id).filter(is_meant) else {
                 continue;
             };
+
             let is_replaced = state == MembershipState::Draining;
             self.members[at].state = state;
             self.members[at].absence = Some(Absence {
@@ -312,6 +320,7 @@ impl SlotTable {
                 is_replaced,
                 has_failed,
             });
+
             // A node without a directory restarts as a new one, which may have joined already.
             let is_successor = |other: &&Member| {
                 other.joined_at > joined_at && has_place_of(other, &self.members[at])
@@ -322,9 +331,13 @@ impl SlotTable {
             }
             changed.push(at);
         }
+
         if changed.is_empty() {
             return Err(ChangeError::Stale);
         }
+
+        // `end_streams_to` leaves the slots of absent owners alone. So it runs when all absences
+        // are recorded, and members that fail together keep their copies of each other's slots.
         for at in changed {
             let has_snapshot = self.members[at].is_restarting();
             self.end_streams_to(
@@ -336,6 +349,7 @@ impl SlotTable {
                 },
             );
         }
+
         self.note_changed_members();
         Ok(())
     }

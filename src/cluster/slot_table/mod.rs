@@ -275,6 +275,7 @@ impl SlotTable {
         {
             return Err(ChangeError::Stale);
         }
+
         let process = |id: &NodeId, incarnation: &u64| NodeProcess {
             id: *id,
             incarnation: *incarnation,
@@ -329,9 +330,10 @@ impl SlotTable {
             TableChange::MoveDatabase { slot, to } => self.move_database(*slot, *to)?,
             TableChange::Recover { generation, table } => return self.recover(*generation, table),
         }
+
         self.version += 1;
-        // Not in a release: all voters apply the same change, and would abort together at each
-        // start.
+        // All voters apply the same change, so a failed check would abort them together, and again
+        // at each start. A release build therefore does not check.
         debug_assert_eq!(self.validate(), Ok(()));
         debug_assert!(
             self.ranges
@@ -492,6 +494,7 @@ impl SlotTable {
         {
             return Err(ChangeError::Stale);
         }
+
         let version = self
             .version
             .max(table.version)
@@ -499,6 +502,7 @@ impl SlotTable {
         *self = table.clone();
         self.generation = generation;
         self.version = version;
+
         // The in-sync members stay, so that they take over the slots of the lost nodes. The lost
         // voters may have removed some of them since, and the operator has accepted to lose such
         // changes.

@@ -39,14 +39,19 @@ impl SlotTable {
         for range in &self.ranges {
             present[range.numbers()].fill(self.without_stopped_copies(range).in_sync);
         }
+
         let owners = self.owners();
         let targets = self.target_owners();
         let misplaced: Vec<usize> = (0..owners.len())
             .filter(|slot| owners[*slot] != targets[*slot])
             .collect();
+
+        // Replicas are placed as if each slot were at its target already, where the present owner
+        // has a copy in the target's place. The two change places again below.
         for &slot in &misplaced {
             present[slot] = replaced(present[slot], targets[slot], owners[slot]);
         }
+
         let out_of_memory: &Vec<u16> = &out_of_memory
             .iter()
             .filter_map(|id| Some(self.index_of(*id)? as u16))
@@ -59,6 +64,7 @@ impl SlotTable {
         } else {
             Rebalance::Later
         };
+
         let candidates = self.replica_candidates();
         let count = usize::from(self.replicas);
         let (hash_targets, database_targets) = targets.split_at(SLOT_COUNT);
@@ -80,9 +86,11 @@ impl SlotTable {
                     })
             },
         ));
+
         for slot in misplaced {
             wanted[slot] = replaced(wanted[slot], owners[slot], targets[slot]);
         }
+
         let broken_paths = self.broken_paths();
         if !broken_paths.is_empty() {
             for range in &self.ranges {
@@ -91,6 +99,7 @@ impl SlotTable {
                 }
             }
         }
+
         ReplicaPlan {
             table: self,
             wanted,
@@ -114,11 +123,13 @@ impl SlotTable {
                 .iter()
                 .any(|path| path.from.id == owner.id && path.to.id == to.id)
         };
+
         for place in 0..REPLICAS_MAX {
             let planned = replicas[place];
             if !self.members.get(usize::from(planned)).is_some_and(is_cut) {
                 continue;
             }
+
             let member = |index: &u16| &self.members[usize::from(*index)];
             let is_possible = |index: &u16| {
                 *index != range.owner
@@ -132,12 +143,14 @@ impl SlotTable {
                     !range.in_sync.contains(index),
                 )
             };
+
             let others = (planned + 1..self.members.len() as u16).chain(0..planned);
             replicas[place] = others
                 .filter(is_possible)
                 .min_by_key(rank)
                 .unwrap_or(NO_OWNER);
         }
+
         replicas.sort_unstable();
         replicas
     }
@@ -212,6 +225,7 @@ impl ReplicaPlan<'_> {
                 start = end + 1;
             }
         }
+
         let change = |((index, joins), slots): ((u16, bool), SlotSet)| {
             let member = &self.table.members[usize::from(index)];
             let slots = slots.to_ranges();

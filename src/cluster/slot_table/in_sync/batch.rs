@@ -111,6 +111,7 @@ impl SlotTable {
                 *known,
             ));
         }
+
         // These come last. An outdated proposal of a new owner would otherwise count as a part of
         // the same decision.
         for (
@@ -133,6 +134,7 @@ impl SlotTable {
                 *known,
             ));
         }
+
         result
     }
 }

@@ -129,6 +129,7 @@ impl SlotTable {
             check_ranges(&change.slots, self.all_slots_count())?;
         }
         let owner = self.current_index(primary)?;
+
         let decided_at = self.version + 1;
         let mut result = Err(ChangeError::NoChange);
         for replica in changes {
@@ -136,11 +137,14 @@ impl SlotTable {
             let Some(index) = self.index_of(replica.replica).filter(is_listed) else {
                 continue;
             };
+
             // The primary stops waiting for a proposed replica that it sees absent, so that must
             // not join after its return.
             let has_returned = self.members[index].joined_at > known;
             let is_present = self.members[index].is_present() && !(has_returned && replica.joins);
             let change = |range: &mut SlotRange| {
+                // An earlier change of this proposal may have decided on the range, which does not
+                // make the later ones outdated.
                 let is_outdated = range.decided_at > known && range.decided_at != decided_at;
                 let is_possible =
                     is_present || !replica.joins && range.in_sync.contains(&(index as u16));
@@ -151,6 +155,7 @@ impl SlotTable {
                 {
                     return false;
                 }
+
                 let mut slot = SlotEntry {
                     decided_at,
                     ..SlotEntry::from(&*range)
@@ -162,11 +167,13 @@ impl SlotTable {
                 *range = slot.to_range(range.start, range.end);
                 true
             };
+
             if let Some(ranges) = self.edited_ranges(&replica.slots, change) {
                 self.set_ranges(ranges);
                 result = Ok(());
             }
         }
+
         result
     }
 
@@ -181,6 +188,7 @@ impl SlotTable {
         check_ranges(slots, self.all_slots_count())?;
         let owner = self.current_index(primary)? as u16;
         let successor = self.index_of(to).ok_or(ChangeError::Stale)? as u16;
+
         let change = |range: &mut SlotRange| {
             if range.owner != owner
                 || range.decided_at > known
@@ -193,6 +201,7 @@ impl SlotTable {
             *range = slot.to_range(range.start, range.end);
             true
         };
+
         let ranges = self
             .edited_ranges(slots, change)
             .ok_or(ChangeError::NoChange)?;
