@@ -70,7 +70,8 @@ impl Account {
         let copy_bytes = if is_copied { held_bytes + bytes } else { 0 };
         let limit_bytes = self.reply_limit_bytes();
 
-        // Ordinary replies must not touch the sum that all workers share.
+        // `reserve` uses a sum that all workers share and would contend for, so ordinary replies
+        // skip it.
         let is_ordinary = bytes <= READ_BYTES && held_bytes + bytes + copy_bytes <= limit_bytes;
         let has_room = is_ordinary || limit_bytes == 0 || self.reserve(bytes + copy_bytes);
         has_room && !self.client.is_killed()
@@ -78,7 +79,8 @@ impl Account {
 
     #[cold]
     fn reserve(&self, bytes: usize) -> bool {
-        // A client that has been evicted must cost no more keys.
+        // A reservation may evict keys, which would be in vain for a client that has been evicted
+        // itself.
         let has_room = !self.client.is_killed()
             && self.with_config(|config| self.hub.reserve_for_client(&self.client, bytes, config));
         self.client.reserved_bytes.store(0, Ordering::Relaxed);

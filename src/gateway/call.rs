@@ -169,7 +169,8 @@ impl UpstreamCall {
 
         let mut arrived = self.arrived.take();
         let further_bytes = bytes.saturating_sub(arrived.bytes());
-        // A client that has left no longer holds the call.
+        // The upstream has one reference to the call, and the client has another until it leaves.
+        // Nobody needs the reply after that.
         let is_kept = Rc::strong_count(self) > 1 && self.notifier.make_room(further_bytes);
         if is_kept {
             arrived.add(&self.notifier.account, further_bytes);

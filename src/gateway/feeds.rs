@@ -43,6 +43,7 @@ pub(crate) async fn maintain_feeds(hub: Arc<Hub>) {
         } else {
             requested.await;
         }
+
         tasks.retain(|_, task| !task.is_finished());
         for kind in FeedKind::ALL
             .into_iter()
@@ -120,6 +121,7 @@ impl Feed {
         let mut socket = connect(&self.hub, self.address).await?;
         socket.write_all(&self.handshake()).await?;
         socket.flush().await?;
+
         let mut input = Vec::with_capacity(GATEWAY_READ_BYTES);
         let mut ticks = interval(GATEWAY_TICK);
         let mut heard_at = self.hub.clock.mono_time();
@@ -142,8 +144,9 @@ impl Feed {
                     if self.is_open && self.kind == FeedKind::ReadKeys
                         && self.hub.tracking.feeds.add_missing(self.address, self.client_id)
                     {
-                        // A replaced thread of this worker has ended, and with it the feed that was
-                        // in use.
+                        // This feed is open but was not listed, so the feed of a replaced thread of
+                        // this worker was in use, and has ended. Invalidations may have been lost
+                        // with it.
                         self.invalidate_all().await;
                     }
                     // The reply shows that the other node is still there.
@@ -162,6 +165,7 @@ impl Feed {
                 .as_args()
                 .encode_into(&mut bytes);
         }
+
         let mut track = vec![b"CLIENT".as_slice(), b"TRACKING", b"ON"];
         if self.kind == FeedKind::ReadKeys {
             track.push(b"OPTIN");
@@ -174,6 +178,7 @@ impl Feed {
                     .flat_map(|prefix| [b"PREFIX".as_slice(), prefix]),
             );
         }
+
         OwnedArgs::from_slices(&track)
             .as_args()
             .encode_into(&mut bytes);
@@ -213,6 +218,7 @@ impl Feed {
                 .find_end(&input[at..])
                 .map_err(|_| io::ErrorKind::InvalidData)?;
             let Some(length) = end else { break };
+
             let message = &input[at..at + length];
             at += length;
             match message.first() {
@@ -226,6 +232,7 @@ impl Feed {
                 _ => {}
             }
         }
+
         input.drain(..at);
         if input.len() > GATEWAY_REPLY_MAX_BYTES {
             Err(io::ErrorKind::InvalidData.into())
@@ -245,7 +252,8 @@ impl Feed {
             if self.kind == FeedKind::ReadKeys {
                 self.hub.tracking.feeds.add(self.address, self.client_id);
             }
-            // The other node has not tracked the keys that clients have cached before this moment.
+            // The other node has not tracked the keys that clients have cached before this moment,
+            // so it would never invalidate them.
             self.invalidate_all().await;
         }
     }

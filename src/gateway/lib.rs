@@ -79,7 +79,8 @@ pub async fn maintain(pool: &UpstreamPool, receives_invalidations: bool) {
 
     let mut overdue = None;
     loop {
-        // A silent upstream is in use, so `overdue` is `None` during this wait.
+        // This waits only while the pool is empty. No upstream is silent then, so `overdue` is
+        // `None` and delays no write.
         pool.wait_until_used().await;
         // The requests for a suspended node must move on as soon as the table has it as absent.
         let is_silent = overdue.is_some();
@@ -92,6 +93,7 @@ pub async fn maintain(pool: &UpstreamPool, receives_invalidations: bool) {
 
         pool.close_stale();
         // The client of a request in a silent upstream may leave at any moment, and write again.
+        // While an `Overdue` exists, that write waits for the old one (see `write_order`).
         overdue = pool
             .has_silent_upstream()
             .then(|| overdue.unwrap_or_else(|| Overdue::new(&pool.hub)));

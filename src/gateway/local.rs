@@ -25,7 +25,8 @@ pub(crate) fn run_locally(
     part: &mut RequestPart,
     notifier: &ReplyNotifier,
 ) -> Option<PartReply> {
-    // An attempt that cannot succeed would count as a rejected command.
+    // `execute` would count an attempt that cannot succeed as a rejected command, so the slot is
+    // checked first.
     let router = &context.worker.hub.cluster.router;
     let has_lease = context.worker.state.has_lease;
     if part
@@ -35,13 +36,15 @@ pub(crate) fn run_locally(
         part.has_met_outage |= !has_lease || router.is_stopped();
         return None;
     }
+
     let mut session = Session::for_link(Arc::clone(&context.session.client));
     session.db = part.target.database();
     session.no_touch = context.session.no_touch;
     if let Some(link) = session.link_mut() {
         link.client = part.client;
         link.user_id = context.session.user_id();
-        // The reply of a command for the whole node may depend on its user.
+        // The reply of a command for the whole node may depend on its user, so a part with a caller
+        // names that user.
         let user = context
             .session
             .login
@@ -50,6 +53,7 @@ pub(crate) fn run_locally(
             .filter(|_| part.caller.is_some());
         link.script_user = user.map(|user| user.name.as_str().into());
     }
+
     let mut reply = Reply::new(proto);
     reply.set_limit(notifier.account.reply_limit_bytes());
     let mut scanner = Scanner::new();
@@ -57,6 +61,7 @@ pub(crate) fn run_locally(
     let mut at = 0;
     let mut is_refused = false;
     let mut last = Vec::new();
+
     while at < part.bytes.len() {
         let Scan::Request { consumed_bytes } = scanner.scan(&part.bytes[at..], &limits) else {
             return None;
@@ -67,6 +72,9 @@ pub(crate) fn run_locally(
         } else {
             execute(context.worker, &mut session, &mut reply, args)
         };
+
+        // The link's session ends with this function, so the client's session takes over the writes
+        // for which the reply must wait.
         if let Some(writes) = session.replicated_writes.take() {
             part.awaited = writes.awaited().map(Box::new);
             context
@@ -75,16 +83,20 @@ pub(crate) fn run_locally(
                 .get_or_insert_default()
                 .append(*writes);
         }
+
         if outcome != CommandOutcome::Done {
             transaction::discard(&context.worker.hub, &mut session);
             return None;
         }
         at += consumed_bytes;
+
         let may_have_messages = session.client.has(flag::TRACKING | flag::PUBSUB);
-        // The values that the reply shares with the store are copied below.
+        // The values that the reply shares with the store are copied below, so the client needs
+        // room for all of it.
         if reply.exceeds_limit() || !notifier.make_room(reply.pending_bytes()) {
             if may_have_messages {
-                // The client must not miss the messages behind the reply without notice.
+                // Messages behind the reply are discarded with it. The client must not miss them
+                // without notice, so it is disconnected.
                 context
                     .worker
                     .hub
@@ -93,15 +105,18 @@ pub(crate) fn run_locally(
             reply.discard();
             reply.error(&REPLY_TOO_LARGE);
         }
+
         last.clear();
         reply.take_into(&mut last);
         if may_have_messages {
             queue_messages(context.worker, &session.client, &mut last);
         }
+
         let refusal = Refusal::decode(&last);
         is_refused |= refusal.is_some();
         part.has_met_outage |= refusal == Some(Refusal::ClusterDown);
     }
+
     (!is_refused).then(|| PartReply::new(&notifier.account, last))
 }
 

@@ -131,6 +131,7 @@ impl RequestPart {
             upstream.set_user(user);
         }
         upstream.set_client(self.client);
+
         let feed = if self.is_cached {
             hub.tracking.feeds.id_for_read(upstream.address())
         } else {
@@ -302,11 +303,12 @@ impl PendingRequest {
 
     /// Writes the merged reply and the output that follows it. All parts must be done.
     pub(crate) fn write_reply(mut self, rng: &mut Rng, out: &mut Reply) {
-        // The mark of a provisional reply is for the gateway only, and no client could parse it.
         assert!(
             self.parts.iter().all(|part| part.reply().is_some()),
             "a request replies when all its parts are done"
         );
+
+        // The mark of a provisional reply is for the gateway only, and no client could parse it.
         for part in &mut self.parts {
             if let PartState::Done(reply) = &mut part.state
                 && reply.starts_with(PROVISIONAL)
@@ -314,6 +316,7 @@ impl PendingRequest {
                 reply.bytes.drain(..PROVISIONAL.len());
             }
         }
+
         if !self.suppress_reply {
             match (
                 &self.merge,
@@ -353,19 +356,23 @@ impl PendingRequest {
             self.parts.iter().all(|part| part.reply().is_some()),
             "a round ends when all its parts are done"
         );
+
         let view = worker.hub.cluster.router.view();
         let replies = self.parts.iter().filter_map(RequestPart::reply);
         let now = worker.hub.run_time();
         let is_missing_slots = coverage.end_round(replies.clone(), &view, now, |hold| {
             check_hold(&worker.hub, hold, now)
         });
-        // The coverage has copied the results.
+
+        // The coverage has copied the results, so they go on counting for the client after the
+        // parts are dropped.
         self.charge.add(account, replies.map(<[u8]>::len).sum());
         self.parts.clear();
         if !is_missing_slots {
             coverage.record_removal(&worker.hub, client);
             return false;
         }
+
         self.parts = coverage
             .begin_round(&view)
             .into_iter()

@@ -196,15 +196,18 @@ impl UpstreamPool {
         let view = hub.cluster.router.view();
         let now = hub.clock.mono_time();
         // A node that is cut off gets no table, and so would never learn what became of the others.
+        // Once it has given up its lease, it therefore takes a silent node for unreachable.
         let lease = hub.lease_state(hub.config.load().gateway_hold());
         let is_cut_off = !hub.may_forward_writes(lease != LeaseState::GivenUp);
 
         let is_usable = |upstream: &Upstream| {
-            // A member behind a broken path answers no more than one that has left.
+            // A member that this node cannot reach will not answer, so it is treated like one that
+            // has left.
             let is_unreachable = hub.cluster.gateway_links.is_unreachable(upstream.address())
                 || is_cut_off && upstream.is_silent(now);
             let is_member =
                 !is_unreachable && view.table.present().any(|member| upstream.leads_to(member));
+
             // A node that has left gets some time to redirect its requests, but a dead one will
             // not.
             let is_dead = |member: &Member| {
@@ -213,11 +216,13 @@ impl UpstreamPool {
             let waits_for_dead = !is_member
                 && (upstream.is_silent(now) || !upstream.is_connected())
                 && view.table.members.iter().any(is_dead);
+
             if upstream.is_stale(now, is_member) || waits_for_dead {
                 upstream.close();
             }
             !upstream.is_closed()
         };
+
         for upstreams in self.shared() {
             upstreams
                 .borrow_mut()

@@ -59,6 +59,7 @@ impl RetryPolicy<'_> {
             CallOutcome::TimedOut => Failure::TimedOut,
             _ => Failure::NotServed,
         };
+
         Ok(match action(failure, self.class) {
             Action::Close => return Err(MustClose),
             Action::AbortTransaction => {
@@ -70,8 +71,8 @@ impl RetryPolicy<'_> {
                 PartState::Done(PartReply::short(null))
             }
             Action::AwaitScript => {
-                // This is no outage. The other node ends the wait with an error if it takes too
-                // long.
+                // The owner has answered, so this is no outage, and no hold runs. The other node
+                // ends the wait for the script with an error if it takes too long.
                 part.held_since = None;
                 PartState::Unsent
             }
@@ -85,12 +86,15 @@ impl RetryPolicy<'_> {
                     .member(owner)
                     .map(|member| member.peer_address);
                 // The part may wait long behind earlier ones of its slot, and the slot may move
-                // again in that time.
+                // again in that time. That wait is no outage, so the next failure begins a new
+                // hold.
                 part.held_since = None;
                 PartState::Unsent
             }
-            // The parts of a new round have had no attempt yet.
+            // `begin_next_round` leaves its parts unsent. They arrive here without an attempt, so
+            // they have not failed.
             Action::NextRound if part.tried_at.is_none() => PartState::Unsent,
+            // `Coverage::end_round` takes this error for no answer, and asks for the slots again.
             Action::NextRound => PartState::failed(&Error::ClusterDown),
             Action::Hold => self.hold(worker, part, outcome)?,
         })
@@ -108,12 +112,14 @@ impl RetryPolicy<'_> {
         part.has_met_outage |=
             has_link_failed || matches!(outcome, CallOutcome::Refused(Refusal::ClusterDown));
         part.may_have_written |= outcome.is_unknown() && self.class != RequestClass::Read;
+
         // An ordinary request is answered at once, so its time in a silent link belongs to the
         // outage.
         let waits_since = part
             .tried_at
             .filter(|_| self.kind.is_shared() && has_link_failed);
         let since = *part.held_since.get_or_insert(waits_since.unwrap_or(now));
+
         match check_hold(
             &worker.hub,
             Hold {
@@ -168,8 +174,10 @@ pub(crate) fn skip_absent_nodes(view: &RoutingView, request: &mut PendingRequest
     if request.coverage.is_some() || !request.parts.iter().any(is_stuck) {
         return;
     }
+
     if request.merge == MergeRule::FewestReplicas {
-        // The failover may have lost writes.
+        // The absent node may have failed with writes that its replicas lack, so WAIT counts no
+        // replica for it.
         for part in request.parts.iter_mut().filter(|part| is_stuck(part)) {
             part.state = PartState::Done(PartReply::short(b":0\r\n".as_slice()));
         }
@@ -177,7 +185,8 @@ pub(crate) fn skip_absent_nodes(view: &RoutingView, request: &mut PendingRequest
         // At least one part remains, so there is a reply to merge.
         request.parts.retain(|part| !is_absent(part));
         if matches!(request.merge, MergeRule::RandomKey | MergeRule::Keyspace) {
-            // The other nodes have taken its keys over since they have answered.
+            // The other nodes take over the keys of an absent node, and may have answered before
+            // they did. Their replies would then leave these keys out, so they are asked again.
             for part in &mut request.parts {
                 part.state = PartState::Unsent;
                 part.held_since = None;
@@ -194,6 +203,7 @@ pub(crate) fn classify<'a>(
 ) -> Vec<RequestClass> {
     let mut later = LaterWrites::default();
     let mut classes = Vec::new();
+
     // The order is reversed, so that each request meets the writes that were sent after it.
     for request in pending.rev() {
         let mut class = class_of(request, acks);
@@ -210,6 +220,7 @@ pub(crate) fn classify<'a>(
         }
         classes.push(class);
     }
+
     classes.reverse();
     classes
 }
@@ -228,8 +239,8 @@ fn class_of(request: &PendingRequest, acks: WriteAcks) -> RequestClass {
         },
         _ if request.coverage.is_some() => RequestClass::AllSlots,
         _ if !request.writes => RequestClass::Read,
-        // Another client may write between the two runs, and the key would no longer be
-        // linearizable.
+        // With this setting, each key is linearizable. A write that runs twice would break that,
+        // because another client may write between the two runs.
         _ if acks == WriteAcks::All => RequestClass::Unrepeatable,
         RequestKind::Blocking => RequestClass::BlockedWrite,
         _ if request.lost_parts().all(may_repeat) => RequestClass::IdempotentWrite,

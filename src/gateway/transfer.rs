@@ -67,6 +67,7 @@ pub(crate) fn start(
     let result = Rc::clone(&call);
     let client = Rc::clone(client);
     let fence = pool.hub.cluster.fences.own();
+
     spawn_local(async move {
         let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
         let notifier = ReplyNotifier::new(waker, Rc::clone(&client.account));
@@ -82,6 +83,7 @@ pub(crate) fn start(
             turn: None,
             has_written: false,
         };
+
         let has_left = || client.is_leaving.get() || Rc::strong_count(&result) == 1;
         let reply = run.finish(has_left).await;
         result.complete(reply.map_or(CallOutcome::Lost, |reply| {
@@ -146,6 +148,7 @@ impl TransferRun<'_> {
                     }
                 }
             }
+
             // Much later, the command could overwrite what its client has written over a new
             // connection. But once the destination is written, the command goes on, so that the key
             // does not stay in both places.
@@ -166,6 +169,7 @@ impl TransferRun<'_> {
         let source = &*self
             .source
             .insert(known.unwrap_or_else(|| self.pool.watcher(key)));
+
         if self.turn.is_none() {
             let size =
                 read_result(&source.send(&self.notifier, &self.transfer.size_request().into(), 1))
@@ -182,6 +186,7 @@ impl TransferRun<'_> {
                     .ok();
             }
         }
+
         let [watch, dump, expires_at] = self.transfer.read_requests();
         let watch = source.send(&self.notifier, &watch.into(), 1);
         let dump = source.send(&self.notifier, &dump.into(), 1);
@@ -189,25 +194,31 @@ impl TransferRun<'_> {
         read_result(&watch).await?;
         let payload = read_result(&dump).await?;
         let expires_at = read_result(&expires_at).await?;
+
         let Some(value) = SourceValue::parse(&payload, &expires_at) else {
             if self.transfer.removes_source() {
                 // A missing key may have a fill lease or a stale value, which would bring it back.
+                // So it is deleted all the same.
                 confirm(source, &self.notifier, &self.transfer).await?;
             }
-            // If an earlier attempt has written a copy, another client has taken the value since.
-            // Only one may succeed, because clients claim keys with RENAME.
+            // If an earlier attempt has written a copy, another client has taken the source since.
+            // Clients claim keys with RENAME, so only one of the two may succeed, and this one
+            // fails.
             return Ok(self.transfer.missing_source());
         };
         if value.payload_bytes() as u64 > self.pool.hub.config.load().proto_max_bulk_len {
             return Err(StepError::Failed(TOO_LARGE.to_vec()));
         }
+
         // COPY confirms before it writes, so a conflict leaves no trace. The other commands remove
         // the source when they confirm, so they do that last, or a failure would lose the value.
         if !self.transfer.removes_source() {
             confirm(source, &self.notifier, &self.transfer).await?;
         }
+
         self.slot = self.transfer.destination_slot();
-        // A request with a large value, or one that waits for a script, delays no other client.
+        // The request may have a large value, or wait for a script. On a shared upstream it would
+        // delay other clients, so it takes one for scripts.
         let destination =
             self.pool
                 .script_upstream(upstream_key(self.pool, &self.fence, self.slot)?);
@@ -216,6 +227,7 @@ impl TransferRun<'_> {
             destination_ms,
             source_ms: read_clock(source, &self.notifier).await?,
         };
+
         let request = self
             .transfer
             .write_requests(&value, clocks, self.has_written);
@@ -227,11 +239,13 @@ impl TransferRun<'_> {
         let mut end = Vec::new();
         LinkMessage::Clocks(None).encode_into(&mut end);
         drop(destination.send(&self.notifier, &end.into(), 1));
+
         result(&write).await.map_err(|error| match error {
             StepError::Failed(reply) => StepError::Failed(self.transfer.write_failure(reply)),
             other => other,
         })?;
         self.has_written = true;
+
         self.slot = self.transfer.source_slot();
         if self.transfer.removes_source() {
             confirm(source, &self.notifier, &self.transfer).await?;
@@ -277,6 +291,7 @@ pub(crate) fn upstream_key(
     if fence.is_closed() {
         return Err(StepError::Lost);
     }
+
     let view = cluster.router.view();
     if view.table.is_unused_database(slot) {
         cluster.request_placement(slot);

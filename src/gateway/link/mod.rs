@@ -38,7 +38,7 @@ pub(crate) async fn connect(hub: &Hub, address: SocketAddr) -> io::Result<Box<Li
     }
     let socket = LinkSocket::new(link).set_registered(true)?;
     // After an ordinary close, the kernel would go on sending requests whose clients have long
-    // given up.
+    // given up. So the link closes with a reset.
     if let Some(socket) = socket.transport.registered() {
         socket.set_zero_linger()?;
     }
@@ -68,6 +68,7 @@ impl Caller {
         {
             *last = None;
         }
+
         Rc::clone(last.get_or_insert_with(|| {
             let mut message = Vec::new();
             LinkMessage::Caller {

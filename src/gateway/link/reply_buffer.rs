@@ -49,7 +49,8 @@ impl ReplyBuffer {
                 complete(format!("-{REPLY_TOO_LARGE}\r\n").into_bytes().into())?;
                 at += length;
             } else if at == 0 && length > 2 * GATEWAY_READ_BYTES {
-                // The buffer has grown for this reply, which keeps it.
+                // The buffer has grown for this long reply, so the reply takes it over and is not
+                // copied.
                 let rest = self.bytes.split_off(length);
                 complete(std::mem::replace(&mut self.bytes, rest).into())?;
             } else {
@@ -57,6 +58,7 @@ impl ReplyBuffer {
                 at += length;
             }
         }
+
         self.bytes.drain(..at);
         if self.bytes.is_empty() {
             self.bytes.shrink_to(2 * GATEWAY_READ_BYTES);

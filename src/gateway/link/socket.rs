@@ -82,13 +82,15 @@ impl AsyncRead for LinkSocket {
     ) -> Poll<io::Result<()>> {
         let link = &mut *self;
         link.cipher.follow_secrets(cx, &mut link.output)?;
-        // The cipher may have output although the owner has none. A full socket must not stop the
-        // reading.
+        // `follow_secrets` may have queued output although the socket's owner has written nothing,
+        // so a read flushes, too. A full socket must not stop the reading, so `Pending` is ignored.
         let _ = Pin::new(&mut *link).poll_flush(cx)?;
+
         while link.read_bytes == link.plaintext.len() {
             link.plaintext.clear();
             link.read_bytes = 0;
-            // Most links of blocked clients never need a large buffer.
+            // Each blocked client has a link, and most of these get only short replies. So the
+            // buffer grows only when a read has left an incomplete rest.
             link.input.reserve_exact(if link.input.is_empty() {
                 PEER_READ_BYTES
             } else {
@@ -101,11 +103,14 @@ impl AsyncRead for LinkSocket {
             };
             if length == 0 {
                 // Requests and replies have their own framing, so none can be truncated unnoticed.
+                // The end of the stream is therefore no error here.
                 return Poll::Ready(Ok(()));
             }
+
             let used = link.cipher.decrypt(&link.input, &mut link.plaintext)?;
             link.input.drain(..used);
         }
+
         let unread = &link.plaintext[link.read_bytes..];
         let length = unread.len().min(buffer.remaining());
         buffer.put_slice(&unread[..length]);

@@ -46,6 +46,7 @@ impl Pipeline {
         } else {
             self.begin_block(context, reply, slot, command);
         }
+
         context.session.caching.has_override = false;
         if context.session.reply_mode == ReplyMode::Skip {
             context.session.reply_mode = ReplyMode::On;
@@ -80,8 +81,9 @@ impl Pipeline {
         slot: Slot,
         args: Args<'_>,
     ) {
-        // Keys that were watched on this node have migrated with their slot. The watch of others
-        // was lost when the client moved to another thread.
+        // An earlier watch holds only as long as its upstream. Keys that were watched on this node
+        // have none: their slot has migrated, or this WATCH would not be forwarded. A watch on
+        // another node loses its upstream when the client moves to another thread.
         let has_earlier_keys =
             !context.session.watched.is_empty() || context.session.remote_watched_slot().is_some();
         let watch = self.watch.get_or_insert(WatchUpstream {
@@ -91,14 +93,17 @@ impl Pipeline {
         });
         watch.has_earlier_keys = has_earlier_keys;
         watch.broken |= has_earlier_keys && watch.upstream.is_none();
+
         if let Some(gateway) = context.session.gateway_mut() {
             gateway.remote_watched_slot = Some(slot);
         }
-        // WATCH has no error for this. The client learns of it from EXEC, and repeats its
+
+        // WATCH has no error for a lost watch. The client learns of it from EXEC, and repeats its
         // transaction as after any conflict.
         if watch.broken {
             return reply.ok();
         }
+
         let part = RequestPart::new(PartTarget::Slot(slot), encode(args), 1);
         self.send_request(
             context,
@@ -129,10 +134,12 @@ impl Pipeline {
         reply: &mut Reply,
         mut exec: PendingRequest,
     ) {
+        // `discard` also ends the session's watch, so its state is read first.
         let has_local_watch = !context.session.watched.is_empty();
         let watch = self.watch.take();
         let has_lost_watch = watch.is_none() && context.session.remote_watched_slot().is_some();
         transaction::discard(&context.worker.hub, context.session);
+
         // Keys that were watched on another node or on a lost upstream may have changed without
         // notice. EXEC then fails as it does after a change, because clients know how to handle
         // that.
@@ -148,6 +155,7 @@ impl Pipeline {
         if watch.broken || has_local_watch {
             return reply.null_array();
         }
+
         for part in &mut exec.parts {
             if exec.kind == RequestKind::Script {
                 part.caller = Some(Caller::of(context.session, &mut self.caller));
@@ -157,6 +165,7 @@ impl Pipeline {
             part.is_cached = self.caches_keys;
             part.send(&context.worker.hub, &upstream, &self.notifier);
         }
+
         // Dropping the upstream now would close it, and fail the transaction.
         self.exec_upstream = Some(upstream);
         self.enqueue(
@@ -185,6 +194,7 @@ impl Pipeline {
             part.state = denied;
             return;
         }
+
         // An upstream to a former owner is dropped here, which also ends any wait there.
         let known = self
             .dedicated
@@ -197,6 +207,7 @@ impl Pipeline {
                 key,
             ))
         });
+
         dedicated.set_user(&Caller::of(context.session, &mut self.caller));
         part.state = PartState::Sent(remote_block.send(
             &dedicated,

@@ -63,20 +63,24 @@ impl Pipeline {
         let Some(front) = self.pending.front_mut() else {
             return false;
         };
+
         let may_wait = front.parts.iter().any(is_provisional) && !self.notifier.is_leaving.get();
         if front.asks_to_wait {
             return may_wait && self.block_for_fill(context, proto);
         }
+
         // The client has not asked for a wait under GUARD, so that wait must not delay its later
         // requests.
         let may_wait = may_wait && is_last;
         if !may_wait && self.fill_poll.is_none() {
             return false;
         }
+
         context.worker.refresh_now();
         let now = context.worker.state.unix_time();
         // A later write must not run before the last repetition, which would return its value.
         self.barrier = true;
+
         let repeated = front.parts.iter().filter(|part| is_provisional(part));
         let repeated_bytes: usize = repeated
             .map(|part| part.bytes.len() + part.reply().map_or(0, <[u8]>::len))
@@ -93,6 +97,7 @@ impl Pipeline {
             waiter: RemoteWaiter::register(&context.worker.hub, &context.session.client),
             has_ended: false,
         });
+
         let unblock = poll.waiter.take_unblock();
         let unblock_error = (unblock == Some(UnblockReason::Error)).then_some(Error::Unblocked);
         if let Some(error) =
@@ -103,12 +108,15 @@ impl Pipeline {
             }
             return false;
         }
-        // The reply of a single part that is no longer provisional has only just arrived.
+
+        // The reply of a single part that is no longer provisional has only just arrived, so it
+        // needs no last repetition.
         if poll.has_ended || matches!(&front.parts[..], [part] if !is_provisional(part)) {
             return false;
         }
         if !may_wait || unblock.is_some() || now >= poll.deadline {
-            // The keys of all parts may have changed during the wait.
+            // A part that has not waited has its reply from before the wait, and its keys may have
+            // changed since. So the last repetition reads all parts.
             poll.has_ended = true;
             self.repeat_read(context, proto, |_| true);
         } else if poll.timer.as_mut().poll(cx).is_ready() {
@@ -155,6 +163,7 @@ impl Pipeline {
         let Some(mut request) = self.pending.pop_front() else {
             return;
         };
+
         let view = context.worker.hub.cluster.router.view();
         for part in request.parts.iter_mut().filter(|part| is_repeated(part)) {
             part.state = PartState::Unsent;
@@ -173,9 +182,11 @@ impl Pipeline {
                 self.retry_unsent();
             }
         }
+
         self.pending.push_front(request);
         context.worker.hold_replies_without_lease(context.session);
-        // A part that has run on this node is done already.
+        // A part that has run on this node is done already, so no upstream will wake the connection
+        // for it.
         self.notifier.wake();
     }
 }

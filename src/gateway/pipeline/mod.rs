@@ -1,30 +1,8 @@
 //! Pipeline of one gateway client: its forwarded requests, in order, and the replies that must wait
 //! behind them.
 //!
-//! If an earlier reply is still missing, the reply of a local request is cut from the output and
-//! kept behind the forwarded request. Requests to several nodes run at the same time. Requests on
-//! one slot go to one node over one upstream, in order.
-//!
-//! Requests for one key take effect in the order sent, also while its slot migrates:
-//! - After a failure (a refusal, a lost upstream, a new slot table or another protocol version) no
-//!   request starts before all pending ones are done. Local requests wait, too, if the table has
-//!   changed since (`GatewaySession::pending_remote_view`).
-//! - A refused request is sent again when all earlier ones of its slot are done. The other node
-//!   also refuses the later ones that it received (see `Upstream`), and they follow.
-//! - Requests to all slots or nodes (FLUSHALL, DBSIZE) start when nothing is pending, and nothing
-//!   starts before they are done.
-//! - So do transactions over several slots (see `waves`).
-//! - A request without a key waits for the pending writes, and so does one that publishes.
-//! - SELECT waits until nothing is pending, so no request overtakes one of another database.
-//! - A request whose upstream was lost is not repeated if it could see or undo a later write (see
-//!   `retry`).
-//!
-//! A blocking command on another node runs alone, on a dedicated upstream (see `RemoteBlock`).
-//! Later requests of the client wait. A read that waits under GUARD is repeated instead (see
-//! `fills`).
-//!
-//! Reads, writes and scripts use different upstreams (see `UpstreamPool`). A request waits while
-//! another one of its slot is pending on another kind of upstream (see `order`).
+//! `src/gateway/README.md` has the table of all rules of order: which request waits for what, why,
+//! and the function or field that enforces it.
 //!
 //! Bounds: `GATEWAY_PENDING_MAX` pending requests, and `gateway-hold-timeout` for retries. The
 //! buffered and expected replies are at most `client-output-high-watermark`, except for the first
@@ -89,7 +67,7 @@ struct WatchUpstream {
     broken: bool,
 }
 
-/// Forwarded requests of one client. The module documentation has the invariants.
+/// Forwarded requests of one client. `src/gateway/README.md` has the rules of their order.
 pub struct Pipeline {
     notifier: Rc<ReplyNotifier>,
     pending: VecDeque<PendingRequest>,
@@ -277,6 +255,8 @@ impl Pipeline {
         raw: Option<&[u8]>,
         slot: Option<Slot>,
     ) -> bool {
+        debug_assert!(!self.barrier, "`must_wait` has let the request pass");
+
         let view = self.current_view(context.worker);
         let plan = plan(
             &view,
@@ -286,6 +266,7 @@ impl Pipeline {
             slot,
         );
         let kind = self.kind_in_order(&plan);
+
         // Each protocol version has upstreams of its own, and there is no order between two
         // upstreams.
         let must_be_first =
@@ -297,6 +278,9 @@ impl Pipeline {
             self.stall_until_retry();
             return false;
         }
+
+        // A request that must wait is submitted again later. So all that may happen only once
+        // follows the checks above.
         let is_suppressed = context.session.reply_mode != ReplyMode::On;
         let mark = reply.mark();
         let before = self.pending.len();
@@ -307,13 +291,17 @@ impl Pipeline {
         if context.worker.hub.clients.has_monitors() && context.session.via_gateway() {
             feed_monitors_forwarded(context.worker, context.session, args);
         }
+
         self.start(context, reply, plan, kind, args, raw);
+
         // CLIENT CACHING holds for the next command, or for the whole of a transaction.
         if context.session.transaction.is_none() {
             context.session.caching.has_override = false;
         }
+
         if is_suppressed {
-            // Pending requests suppress their replies themselves.
+            // A pending request suppresses its reply when that arrives. So only a reply that was
+            // written at once is removed here.
             if self.pending.len() == before {
                 reply.truncate_to(mark);
             }
@@ -339,6 +327,7 @@ impl Pipeline {
             !is_exclusive || self.pending.is_empty(),
             "an exclusive request starts when all others are done"
         );
+
         match plan {
             GatewayPlan::Forward {
                 slot,
@@ -351,10 +340,11 @@ impl Pipeline {
                     raw.map_or_else(|| encode(args), Bytes::copy_from_slice),
                     1,
                 );
-                // The owner of a database records who has flushed it.
+                // The owner of a database records who has flushed it, so it must learn the client.
                 if !slot.is_hash_slot() && args[0].eq_ignore_ascii_case(b"flushdb") {
                     part.caller = Some(Caller::of(context.session, &mut self.caller));
                 }
+
                 let request = PendingRequest::single(kind, part, writes);
                 self.send_request(
                     context,
@@ -364,6 +354,7 @@ impl Pipeline {
                         ..request
                     },
                 );
+
                 // The request may turn into a blocking command, which must be the only pending one.
                 self.barrier |= asks_to_wait;
             }
@@ -395,6 +386,7 @@ impl Pipeline {
                 coverage.began = Some(context.worker.state.unix_time());
                 let parts = coverage.begin_round(&self.current_view(context.worker));
                 let parts = parts.into_iter().map(RequestPart::from).collect();
+
                 let request = PendingRequest::new(kind, parts, merge_rule, writes);
                 self.send_request(
                     context,
@@ -470,11 +462,17 @@ impl Pipeline {
                 gateway.has_pending_writes = true;
             }
         }
+
         request.charge_parts(&self.notifier.account, self.later_waves.iter().flatten());
         request.deferred_output = Reply::new(reply.proto());
+
+        // The output so far belongs behind the previous request, so it is moved before this one
+        // becomes the last.
         self.defer_output(reply);
-        // The oldest pending request sets these values, because any change since then may concern
-        // it.
+
+        // These values show whether anything has changed since a pending request was sent. Any
+        // change after the oldest one may concern that one, so later requests leave them as they
+        // are.
         if self.pending.is_empty() {
             self.view_version = self.view.as_ref().map_or(0, |view| view.version);
             self.refusal_acks = refusal_acks(&context.worker.hub);
@@ -483,6 +481,7 @@ impl Pipeline {
                 gateway.pending_remote_view = self.view_version;
             }
         }
+
         let is_common = self.pending.is_empty() || self.common_kind == Some(request.kind);
         self.common_kind = is_common.then_some(request.kind);
         self.pending.push_back(request);
@@ -540,18 +539,21 @@ impl Pipeline {
             self.timer = None;
             self.stalled = false;
         }
+
         if let Some(remote_block) = &mut self.remote_block {
             remote_block.check_permission(context);
         }
         if self.has_pending() && (self.notifier.has_failures.take() || fired || self.has_deferred) {
             self.retry_or_fail(context, out.proto(), fired);
         }
+
         // Only the first request may reply, and it stays first until its last round, wave or
         // repetition.
         while let Some(front) = self.pending.front_mut() {
             if !front.collect_replies() {
                 break;
             }
+
             if self
                 .dedicated
                 .as_ref()
@@ -567,6 +569,7 @@ impl Pipeline {
                 self.schedule_retry();
                 break;
             }
+
             if self.wave_awaits_replicas(context) {
                 break;
             }
@@ -576,6 +579,7 @@ impl Pipeline {
             if self.awaits_fill(cx, context, out.proto()) {
                 break;
             }
+
             self.fill_poll = None;
             let Some(mut done) = self.pending.pop_front() else {
                 break;
@@ -583,8 +587,10 @@ impl Pipeline {
             if let Some(remote_block) = &self.remote_block {
                 remote_block.report_denial(&mut done);
             }
-            // A flush or purge goes on without its client, but the requests behind it must not run
-            // that late.
+
+            // A flush or purge goes on without its client. But a client that leaves during an
+            // outage may have written again on a new connection, and the requests behind the flush
+            // could undo that.
             if done
                 .coverage
                 .as_ref()
@@ -592,10 +598,12 @@ impl Pipeline {
             {
                 self.is_closing |= self.notifier.is_leaving.get();
             }
+
             self.deferred_bytes -= done.deferred_output.pending_bytes();
             done.write_reply(&mut context.worker.state.rng, out);
             self.stalled = self.barrier;
         }
+
         if let Some(remote_block) = &mut self.remote_block
             && let Some(dedicated) = &mut self.dedicated
             && !self.pending.is_empty()
@@ -603,6 +611,7 @@ impl Pipeline {
         {
             self.schedule_retry();
         }
+
         if self.pending.is_empty() {
             self.barrier = false;
             self.has_deferred = false;
@@ -613,8 +622,9 @@ impl Pipeline {
             }
             self.remote_block = None;
             self.exec_upstream = None;
-            // With a timer, the next request may be waiting for room in an upstream, and would only
-            // fail again at once.
+
+            // A request that has found no room in an upstream has set the timer. Other clients fill
+            // that upstream, too, so the request stays stalled until the timer fires.
             if self.timer.is_none() {
                 self.stalled = false;
             }

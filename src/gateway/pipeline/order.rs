@@ -10,8 +10,9 @@ impl Pipeline {
     /// The kind of a request that follows the pending ones.
     pub(super) fn kind_in_order(&self, plan: &GatewayPlan) -> RequestKind {
         let kind = kind_of(plan);
-        // The reply to such a read has to wait for that write anyway. On the upstream for writes,
-        // it neither waits for an earlier write of its slot, nor holds up a later one.
+        // Replies keep their order, so the reply to a read behind a pending write waits for that
+        // write anyway. On the upstream for writes, the read can be sent at once behind a write of
+        // its slot, and so can a later write behind the read.
         let follows_write = kind == RequestKind::Read
             && self.may_have_other_kind(kind)
             && self.pending.iter().any(|other| other.writes);
@@ -43,7 +44,8 @@ impl Pipeline {
                 let slots: SlotSet = parts.iter().filter_map(|part| part.target.slot()).collect();
                 pending_slots.any(|other| slots.contains(other))
             }
-            // The others are sent only when nothing is pending.
+            // The other plans send nothing, or they are exclusive and start only when nothing is
+            // pending.
             _ => false,
         }
     }
@@ -58,7 +60,8 @@ fn kind_of(plan: &GatewayPlan) -> RequestKind {
         | GatewayPlan::Exec {
             is_script, writes, ..
         } => RequestKind::of(*is_script, *writes),
-        // WAIT must not delay the other clients of a shared upstream.
+        // WAIT blocks at the other node, where it would delay the other clients of a shared
+        // upstream. So it takes one for scripts.
         GatewayPlan::Split {
             merge_rule, writes, ..
         } => RequestKind::of(*merge_rule == MergeRule::FewestReplicas, *writes),

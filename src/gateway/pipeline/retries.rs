@@ -66,8 +66,8 @@ impl Pipeline {
     /// ones.
     fn close_at(&mut self, hub: &Hub, pending: &mut VecDeque<PendingRequest>, at: usize) {
         increment(&hub.cluster.gateway.errors);
-        // A repeated write could undo a dropped one that has run. So the connection closes before
-        // the first of those.
+        // A dropped write may have run, and the repetition of an earlier write could undo it. So
+        // the connection closes before the first write that is still being repeated.
         let is_repeated = |part: &RequestPart| part.may_have_written && part.reply().is_none();
         let repeated = pending
             .iter()
@@ -90,14 +90,17 @@ impl Pipeline {
         let mut retry_later = false;
         let mut failed_slots = SlotSet::default();
         let mut pending = mem::take(&mut self.pending);
-        // This comes first, because the loop below takes the outcomes that it needs.
+
+        // `classify` reads the outcomes of all calls, and the loop below takes them out. So it
+        // comes first.
         let classes = classify(
             pending.iter(),
             context.worker.state.config().cluster_write_acks,
         );
         'requests: for (at, class) in classes.into_iter().enumerate() {
             let request = &mut pending[at];
-            // The requests that were dropped behind this one may have run, and are no longer known.
+            // On a closing connection, the requests behind this one were dropped. They may have
+            // run, but `classify` no longer sees them, so it cannot rule out a conflict.
             let class = if self.is_closing && request.coverage.is_none() {
                 RequestClass::Unrepeatable
             } else {
@@ -109,12 +112,13 @@ impl Pipeline {
                 kind: request.kind,
                 class,
             };
+
             for part in &mut request.parts {
                 let mut waits_for_script = false;
                 let outcome = match &part.state {
                     PartState::Done(_) => continue,
                     // The part waits for an earlier one of its slot. If that one has just failed
-                    // for good, this one is judged now, too.
+                    // for good, the same cause may end this one, so it is judged in this pass, too.
                     PartState::Deferred
                         if !part.slot().is_some_and(|slot| failed_slots.contains(slot)) =>
                     {
@@ -123,6 +127,7 @@ impl Pipeline {
                     PartState::Unsent | PartState::Deferred => CallOutcome::Unsent,
                     PartState::Sent(call) => call.take(),
                 };
+
                 part.state = match outcome {
                     CallOutcome::Pending => continue,
                     CallOutcome::Reply(reply) => PartState::Done(reply),
@@ -134,6 +139,7 @@ impl Pipeline {
                             // which it must not do on a shared upstream.
                             request.kind = RequestKind::Script;
                         }
+
                         self.record_failure(request.kind, part, &outcome, context.worker);
                         let Ok(state) = policy.decide(context.worker, part, &outcome) else {
                             self.close_at(&context.worker.hub, &mut pending, at);
@@ -147,18 +153,22 @@ impl Pipeline {
                         state
                     }
                 };
+
                 retry_later |= matches!(part.state, PartState::Unsent)
                     && part.moved_to.is_none()
                     && !waits_for_script;
             }
-            // A client that leaves has probably timed out, and a late write could undo a newer one
-            // of its next connection. Without an outage, it may only have nothing more to send.
+
+            // A client that leaves during an outage has probably timed out, and a late write could
+            // undo a newer one of its next connection. Without an outage, it may have closed its
+            // side only because it has nothing more to send, so `is_held` is false then.
             if self.notifier.is_leaving.get() && request.is_held() {
                 self.close_at(&context.worker.hub, &mut pending, at);
                 break;
             }
             skip_absent_nodes(&view, request);
         }
+
         // A new request could overtake one that is sent again.
         self.barrier = true;
         if retry_later && !fired {
@@ -166,6 +176,7 @@ impl Pipeline {
         } else {
             self.resend(context, &view, proto, &mut pending);
         }
+
         self.pending = pending;
         context.worker.hold_replies_without_lease(context.session);
     }
@@ -191,8 +202,10 @@ impl Pipeline {
                     .tried_at
                     .is_some_and(|tried_at| now >= tried_at + BLOCKED_MIN);
                 if has_waited && !matches!(outcome, CallOutcome::Unsent) {
-                    // This failure is independent of the last one. But after its timeout a command
-                    // must end, also if each attempt meets a silent node.
+                    // The command has been blocked at its node, so this failure is independent of
+                    // the last one, and gets a new hold. But the command must end after its
+                    // timeout, also if each attempt meets a silent node. So once that timeout has
+                    // passed, the hold counts from it.
                     let overdue = remote_block
                         .deadline()
                         .map(|end| worker.state.unix_time().since(end));
@@ -237,8 +250,9 @@ impl Pipeline {
     ) -> Result<(), MustClose> {
         for part in &mut request.parts {
             let slot = part.slot();
-            // Such parts of a slot all take the same upstream in this pass, which keeps their
-            // order.
+            // Deferred parts of a slot that have no redirect and a shared kind all take the same
+            // upstream in this pass. That keeps their order, so they need not wait for each other's
+            // replies.
             let goes_with_others = matches!(part.state, PartState::Deferred)
                 && part.moved_to.is_none()
                 && request.kind.is_shared();
@@ -247,6 +261,7 @@ impl Pipeline {
             } else {
                 &earlier.unfinished
             };
+
             if matches!(part.state, PartState::Unsent | PartState::Deferred) {
                 // The earlier part may be refused again, or be on its way to another node. This one
                 // would then run before it.
@@ -258,12 +273,14 @@ impl Pipeline {
                     self.has_deferred = true;
                     continue;
                 }
+
                 // For RANDOMKEY, the gateway adds a DBSIZE, for which the user needs no permission.
                 let is_own = request.merge == MergeRule::RandomKey && part.requests > 1;
                 if !is_own && let Some(error) = denial(context, part) {
                     part.state = refuse(part, &error)?;
                     continue;
                 }
+
                 part.state = PartState::Unsent;
                 increment(&context.worker.hub.cluster.gateway.retries);
                 if !self.send_part(
@@ -279,6 +296,7 @@ impl Pipeline {
                     record_part(context.session, part, view.table.version);
                 }
             }
+
             if let Some(slot) = slot
                 && !matches!(part.state, PartState::Done(_))
             {

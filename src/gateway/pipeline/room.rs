@@ -50,6 +50,7 @@ impl Pipeline {
                 upstream.is_full(self.backpressure_bytes)
             })
         };
+
         match plan {
             GatewayPlan::Forward { slot, .. } => takes_more(PartTarget::Slot(*slot)),
             GatewayPlan::Split { parts, .. } => parts.iter().all(|part| takes_more(part.target)),

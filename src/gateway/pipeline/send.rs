@@ -31,8 +31,10 @@ impl Pipeline {
             id: context.session.client.id,
             is_repeating: false,
         });
-        // GETLEASE counts as a write, and may be part of a transaction.
+        // GETLEASE takes a fill lease. It counts as a write and may be inside a transaction, so any
+        // request that writes may take one.
         let may_take_fill_lease = meets_fill_leases || request.writes;
+
         for part in request
             .parts
             .iter_mut()
@@ -41,13 +43,16 @@ impl Pipeline {
             part.client = client;
             part.user = may_take_fill_lease.then(|| Caller::of(context.session, &mut self.caller));
             part.is_cached = self.caches_keys;
-            // A transaction may flush the database that it runs in.
+
+            // The audit log names the client of a flush or of a command for a whole node. A
+            // transaction in one of the databases 1 to 15 may contain a flush.
             let may_be_logged = part
                 .slot()
                 .is_none_or(|slot| !slot.is_hash_slot() && part.requests > 1);
             if request.kind == RequestKind::Script || may_be_logged {
                 part.caller = Some(Caller::of(context.session, &mut self.caller));
             }
+
             sent &= self.send_part(
                 context,
                 &view,
@@ -57,6 +62,7 @@ impl Pipeline {
                 part,
             );
         }
+
         if !sent {
             self.retry_unsent();
         }
@@ -87,17 +93,20 @@ impl Pipeline {
             .target
             .member(view)
             .filter(|member| member.is_present());
+
         if writes
             && !context
                 .worker
                 .hub
                 .may_forward_writes(context.worker.state.has_lease)
         {
-            // With a redirect, the next attempt would come without a pause.
+            // `retry_or_fail` sends a redirected part again without a pause, which is futile while
+            // the lease is missing. So the redirect is dropped.
             part.moved_to = None;
             part.has_met_outage = true;
             return false;
         }
+
         // A redirect is newer than the table of this node, so it holds even if that table names
         // this node.
         let is_local =
@@ -107,6 +116,7 @@ impl Pipeline {
                 part.state = PartState::Done(done);
                 return true;
             }
+
             // A script may hold the slot. The retry then takes a link to this node, on which it can
             // wait for the end of the script.
             if context.worker.hub.keyspace.has_reservations() {
@@ -115,16 +125,20 @@ impl Pipeline {
             part.state = PartState::Unsent;
             return false;
         }
-        // A later request would run in place, and overtake this one in its link.
+
+        // A part that takes a link to this node would be overtaken by later requests of its slot,
+        // because those run in place.
         self.barrier |= is_local;
         let kind = *kind;
+
         let Some(address) = part
             .moved_to
             .take()
             .or_else(|| member.map(|member| member.peer_address))
         else {
             if let Some(slot) = part.slot() {
-                // A database has no owner before its first use.
+                // A database has no owner before its first use, so this request may have to ask for
+                // one.
                 context.worker.hub.cluster.request_placement(slot);
                 part.has_met_outage |= !view.table.is_unused_database(slot);
             }
@@ -135,22 +149,26 @@ impl Pipeline {
             proto,
             database: part.target.database(),
         };
+
         if kind == RequestKind::Blocking {
             self.send_blocking(context, key, part);
         } else if kind == RequestKind::Watch {
             self.send_watch(context, key, part);
         } else {
             let upstream = self.upstream_for(context.upstreams, key, kind);
-            // A held write waits for a handshake here, where it is dropped if its client leaves.
+            // A request that is in an upstream cannot be dropped when its client leaves. So a held
+            // write stays in the pipeline until the handshake has succeeded.
             if writes && part.has_met_outage && !upstream.is_connected() {
                 part.state = PartState::Unsent;
                 return false;
             }
+
             if kind == RequestKind::Script {
                 sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
             }
             part.send(&context.worker.hub, &upstream, &self.notifier);
         }
+
         context.worker.state.stats.gateway_remote.add(1);
         true
     }
@@ -167,6 +185,7 @@ impl Pipeline {
             RequestKind::Write => return pool.write_upstream(key),
             _ => {}
         }
+
         // The pending scripts of a client for one node share an upstream, which keeps their order.
         self.script_upstreams
             .retain(|upstream| !upstream.is_closed());
@@ -177,6 +196,7 @@ impl Pipeline {
         {
             return Rc::clone(upstream);
         }
+
         let upstream = pool.script_upstream(key);
         self.script_upstreams.push(Rc::clone(&upstream));
         upstream

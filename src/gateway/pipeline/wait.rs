@@ -58,6 +58,7 @@ impl Pipeline {
         if let Some(writes) = &mut session.replicated_writes {
             is_lost = writes.copies(&hub.replication, &session.client).is_none();
         }
+
         if let Some(gateway) = session.gateway_mut()
             && let Some(writes) = &mut gateway.forwarded_writes
         {
@@ -75,6 +76,7 @@ impl Pipeline {
                 is_lost = true;
             }
         }
+
         is_lost
     }
 }

@@ -27,6 +27,7 @@ impl Pipeline {
         } = split;
         increment(&context.worker.hub.cluster.gateway.split_transactions);
         transaction::discard(&context.worker.hub, context.session);
+
         let parts = waves
             .pop_front()
             .into_iter()
@@ -55,6 +56,7 @@ impl Pipeline {
         let Some(request) = self.pending.front_mut() else {
             return false;
         };
+
         let replication = &context.worker.hub.replication;
         for awaited in request
             .parts
@@ -70,9 +72,11 @@ impl Pipeline {
                     .wake_when_resumed(&context.session.client);
                 return true;
             }
+
             let are_applied = awaited.are_applied(replication, &context.session.client);
-            // The failovers are read after the progress. A failover leaves no replica to wait for,
-            // so all writes would count as applied.
+            // A failover leaves no replica to wait for, so all writes would count as applied. The
+            // failovers are therefore read after the progress, which reveals one that has come in
+            // between.
             self.lease_expired |=
                 awaited.failovers != replication.failovers() || lease == LeaseState::GivenUp;
             if !are_applied || self.lease_expired {
@@ -95,7 +99,9 @@ impl Pipeline {
         let Some(mut request) = self.pending.pop_front() else {
             return false;
         };
-        // Later commands must not take effect without the earlier ones.
+
+        // A later wave may announce the writes of an earlier one, as a push announces a job. So it
+        // is skipped if a part has not run.
         if !request
             .parts
             .iter()
@@ -106,9 +112,11 @@ impl Pipeline {
             self.pending.push_front(request);
             return false;
         }
+
         // The batch that began the transaction has ended, so its time, lease and view are outdated.
         context.worker.refresh_now();
         self.view = None;
+
         request
             .parts
             .extend(wave.into_iter().map(RequestPart::from));
@@ -116,6 +124,7 @@ impl Pipeline {
         if request.writes {
             self.record_write(context.session, &request);
         }
+
         self.pending.push_front(request);
         context.worker.hold_replies_without_lease(context.session);
         true

@@ -50,7 +50,7 @@ impl RemoteBlockingCommand {
     pub(crate) fn new(command: &'static Command, args: Args<'_>, now: UnixTime) -> Self {
         let timeout = command.spec.blocking.map(|rule| rule.timeout);
         let text = timeout.and_then(|timeout| args.get(timeout.position(args)?));
-        // The other node reports an invalid timeout.
+        // An invalid timeout counts as none here, because the other node replies with the error.
         let timeout_ms = text.and_then(|text| match timeout {
             Some(TimeoutArg::Option(_)) => parse_u64(text).filter(|timeout_ms| *timeout_ms > 0),
             _ => wait::parse_timeout(text).ok().flatten(),

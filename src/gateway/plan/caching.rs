@@ -22,6 +22,7 @@ pub(crate) fn record_reads(hub: &Hub, session: &Session, args: Args<'_>) -> bool
     let Ok(command) = registry::table().resolve(args) else {
         return false;
     };
+
     let mut has_reads = false;
     let mut record = |command: &Command, args: Args<'_>| {
         if !command.spec.has(READONLY) && command.spec.script.is_none() {
@@ -36,6 +37,7 @@ pub(crate) fn record_reads(hub: &Hub, session: &Session, args: Args<'_>) -> bool
             has_reads = true;
         });
     };
+
     match &session.transaction {
         Some(transaction) if command.spec.multi == MultiRule::Exec => {
             for (command, args) in &transaction.queue {

@@ -112,17 +112,21 @@ impl Coverage {
                 return false;
             }
         }
+
         self.missing = self.missing.without(&self.unused_databases(view));
         let Some(first) = self.missing.iter().next() else {
             return false;
         };
+
         let since = *self.progressed_at.get_or_insert(now);
         let unanswered = self.missing.without(&answered).iter().next();
         self.has_met_outage |= unanswered.is_some();
-        // An owner that answers without some of its slots has paused them for a migration.
+        // An owner that answers without some of its slots has paused them for a migration. That is
+        // no outage, so no hold is checked for as long as such a pause may last.
         if unanswered.is_none() && now < since + MIGRATION_PAUSE_MAX {
             return true;
         }
+
         let hold = Hold {
             target: PartTarget::Slot(unanswered.unwrap_or(first)),
             since,

@@ -118,6 +118,7 @@ impl MergeRule {
                         }
                     }
                 }
+
                 reply.array(all.len());
                 for element in all {
                     reply.raw(element);
@@ -128,6 +129,7 @@ impl MergeRule {
             Self::HotKeys => hot_keys(parts, reply)?,
             Self::Keyspace => keyspace(parts, reply)?,
             Self::RandomKey => {
+                // Each node has two parts: its DBSIZE, and then its key.
                 let counts: Option<Vec<i64>> = parts
                     .iter()
                     .step_by(2)
@@ -137,6 +139,7 @@ impl MergeRule {
                     .into_iter()
                     .map(|count| count.max(0) as u64)
                     .collect();
+
                 let chosen = rng.weighted_index(counts.iter().copied());
                 reply.relay(parts.get(2 * chosen + 1)?);
             }
@@ -152,6 +155,7 @@ fn sum_by_name(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
         .iter()
         .map(|part| array_elements(part))
         .collect::<Option<_>>()?;
+
     reply.array(length);
     for _ in 0..length / 2 {
         let mut names = rests
@@ -164,12 +168,14 @@ fn sum_by_name(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
             return None;
         }
         reply.raw(name);
+
         let numbers: Option<Vec<i64>> = rests
             .iter_mut()
             .map(|rest| take_element(rest).and_then(read_integer))
             .collect();
         reply.integer(numbers?.iter().sum());
     }
+
     rests.iter().all(|rest| rest.is_empty()).then_some(())
 }
 
@@ -205,6 +211,7 @@ fn keyspace(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
         ttl_ms: u128,
         subexpiry: u128,
     }
+
     let mut databases: BTreeMap<u64, Sums> = BTreeMap::new();
     for part in parts {
         for line in str::from_utf8(read_bulk(part)?)
@@ -220,10 +227,12 @@ fn keyspace(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
             sums.keys += next()?;
             let expires = next()?;
             sums.expires += expires;
+            // A node reports the mean over its keys that expire, so their number is its weight.
             sums.ttl_ms += expires * next()?;
             sums.subexpiry += next()?;
         }
     }
+
     let mut text = String::from("# Keyspace\r\n");
     for (
         number,

@@ -144,6 +144,7 @@ pub(crate) fn plan(
         Ok(command) => command,
         Err(error) => return GatewayPlan::Refused(error),
     };
+
     let writes = may_have_effects(command);
     if command.spec.multi == MultiRule::Exec {
         return match &session.transaction {
@@ -155,6 +156,7 @@ pub(crate) fn plan(
             _ => exec(session, slot),
         };
     }
+
     // PURGE and KEYS visit all keys. They would delay the other clients of a shared upstream, and
     // could not yield in place.
     let is_long = matches!(
@@ -255,6 +257,7 @@ fn split(
         step,
         options,
     } = SplitArgs::of(command, merge, args)?;
+
     let mut places: HashMap<Slot, usize> = HashMap::new();
     let mut parts: Vec<(Slot, Vec<&[u8]>)> = Vec::new();
     let mut order = Vec::with_capacity(keys.len() / step);
@@ -269,11 +272,13 @@ fn split(
             .1
             .extend((at..at + step).filter_map(|at| keys.get(at)));
     }
+
     let merge_rule = match merge {
         SlotMerge::Elements => MergeRule::Reorder(order),
         SlotMerge::AllOk | SlotMerge::AllSet => MergeRule::AllOk,
         SlotMerge::Sum => MergeRule::Sum,
     };
+
     let encode = |(slot, words): (Slot, Vec<&[u8]>)| {
         let Some(options) = options else {
             return part(PartTarget::Slot(slot), None, &words);
@@ -286,6 +291,7 @@ fn split(
         }
         part(PartTarget::Slot(slot), None, &counted)
     };
+
     Ok(SplitRequest {
         parts: parts.into_iter().map(encode).collect(),
         merge_rule,
@@ -325,6 +331,7 @@ fn plan_all_nodes(
     if nodes.is_empty() {
         return GatewayPlan::Refused(Error::ClusterDown);
     }
+
     let merge_rule = match merge {
         NodeMerge::Scan => return scan(args),
         NodeMerge::AllOk => MergeRule::AllOk,
@@ -350,7 +357,8 @@ fn parts_for_nodes(
     let mut parts = Vec::new();
     for id in nodes {
         if merge_rule == MergeRule::RandomKey {
-            // A rejected request of another client may have left its slots on the link.
+            // A rejected request of another client may have left its slots to cover on the shared
+            // link. They would limit this DBSIZE, so the message clears them.
             parts.push(part(
                 PartTarget::Node(*id),
                 Some(LinkMessage::Cover(None)),
@@ -359,6 +367,7 @@ fn parts_for_nodes(
         }
         parts.push(part(PartTarget::Node(*id), None, &words));
     }
+
     GatewayPlan::Split {
         parts,
         merge_rule,
@@ -386,10 +395,12 @@ fn exec(session: &Session, slot: Option<Slot>) -> GatewayPlan {
     let Some(transaction) = &session.transaction else {
         return GatewayPlan::Refused(Error::ExecWithoutMulti);
     };
+
     let slot = slot.or(session.remote_watched_slot());
     let mut writes = false;
     let mut has_script = false;
     let mut bytes = Vec::new();
+
     OwnedArgs::from_slices(&["MULTI"])
         .as_args()
         .encode_into(&mut bytes);
@@ -402,6 +413,7 @@ fn exec(session: &Session, slot: Option<Slot>) -> GatewayPlan {
     OwnedArgs::from_slices(&["EXEC"])
         .as_args()
         .encode_into(&mut bytes);
+
     let Some(slot) = slot else {
         return GatewayPlan::Refused(Error::GatewayCrossSlot);
     };

@@ -100,6 +100,7 @@ impl SplitTransaction {
         let first_target = queue()
             .find_map(|(command, args)| target_of(command, args))
             .ok_or(Error::GatewayCrossSlot)?;
+
         // Publications leave from this node, so that the client's later ones cannot overtake them.
         // A node that has left the cluster or has stopped is no target.
         let publisher = view
@@ -107,6 +108,7 @@ impl SplitTransaction {
             .member(view.node_id)
             .filter(|member| member.is_present())
             .map_or(first_target, |member| PartTarget::Node(member.id));
+
         let mut parts = Parts::default();
         let mut sources = Vec::with_capacity(transaction.queue.len());
         for (command, args) in queue() {
@@ -115,8 +117,8 @@ impl SplitTransaction {
                 parts: SmallVec::new(),
                 merge_rule: MergeRule::AsIs,
             };
-            // A command that is malformed and has passed the check has keys of one slot, and gets
-            // its error there.
+            // `split` fails for a malformed command. MULTI has queued such a command only if its
+            // keys share a slot, so it goes there as a whole and gets its error there.
             if let GatewayRule::EachSlot(merge) = spec.gateway
                 && let Ok(pieces) = split(command, merge, args)
             {
@@ -139,6 +141,7 @@ impl SplitTransaction {
             }
             sources.push(source);
         }
+
         Ok(Self {
             waves: parts.into_waves(&mut sources),
             merge_rule: MergeRule::Transaction(sources),
@@ -166,10 +169,12 @@ impl Parts {
                 has_only_publications: true,
             });
         }
+
         let part = &mut self.list[place];
         encode(&mut part.planned.bytes);
         part.planned.requests += 1;
-        // The commands of a script are unknown.
+        // The commands of a script are unknown, so one that may write counts both as a push and as
+        // another write.
         let may_do_both = spec.script.is_some() && !spec.has(READONLY);
         part.has_push |= is_push(spec) || may_do_both;
         part.has_other_write |= spec.has(WRITE) && !is_push(spec) || may_do_both;
@@ -243,6 +248,7 @@ pub(super) fn write_replies(
     if let Some(first) = parts.first().filter(|_| parts.iter().all(is_refused)) {
         return reply.relay(first);
     }
+
     let mut results: Vec<Result<&[u8], Vec<u8>>> = Vec::with_capacity(parts.len());
     for part in parts {
         results.push(match parse_array_header(part) {
@@ -254,6 +260,7 @@ pub(super) fn write_replies(
             .concat()),
         });
     }
+
     reply.array(sources.len());
     for source in sources {
         // Each part gives its element also if another has failed, so that the next command finds
@@ -264,6 +271,7 @@ pub(super) fn write_replies(
                 elements.extend(take_element(rest));
             }
         }
+
         let failure = source
             .parts
             .iter()

@@ -84,6 +84,7 @@ impl KeyTransfer {
             destination = source;
             destination_db = find_database(parse_database_number(&args[2])?)?;
         }
+
         let mut options = Options::new(args.from_index(3));
         while let Some(name) = options.next_name() {
             match name.as_bytes() {
@@ -92,6 +93,7 @@ impl KeyTransfer {
                 _ => return Err(Error::Syntax),
             }
         }
+
         if source_db == destination_db && source == destination {
             return Err(Error::SameObject);
         }

@@ -131,7 +131,8 @@ impl RemoteWaiter {
             return None;
         };
         if reason == UnblockReason::Retry {
-            // The other node reports whether the slot has moved.
+            // `Retry` means that the keys may have moved. The other node reports that itself, so
+            // the wait goes on.
             drop(self.waiter.park(occupant));
             return None;
         }
@@ -195,10 +196,12 @@ impl RemoteBlock {
                 self.command.resolve_last_id(at, &reply);
             }
         }
+
         // A forwarded CLIENT UNBLOCK was meant for the last attempt. Its reason stays, so it is
         // sent again for this one.
         self.unblock_request = None;
         self.unblock_was_early = false;
+
         for (at, request) in self.command.last_id_requests() {
             self.last_id_requests
                 .push((at, dedicated.upstream.send(notifier, &request.into(), 1)));
@@ -272,6 +275,7 @@ impl RemoteBlock {
         let Some(reason) = self.unblock_reason else {
             return false;
         };
+
         if let Some(call) = &self.unblock_request {
             let Some(reply) = call.take_reply() else {
                 return false;
@@ -285,6 +289,7 @@ impl RemoteBlock {
             }
             return self.unblock_was_early;
         }
+
         if self.unblock_was_early && !fired {
             return true;
         }

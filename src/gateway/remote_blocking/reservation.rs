@@ -55,11 +55,13 @@ pub fn reserve(
     if output.exceeds_limit() || output.has_errors() {
         return;
     }
+
     let mut reply = Vec::new();
     std::mem::replace(output, Reply::new(output.proto())).take_into(&mut reply);
     let Some(words) = undo(rule, args, &reply) else {
         return output.relay_owned(reply);
     };
+
     let mut undo = Vec::new();
     OwnedArgs::from_slices(&words)
         .as_args()
@@ -80,6 +82,7 @@ fn undo<'a>(rule: PopRule, args: Args<'a>, reply: &'a [u8]) -> Option<Vec<&'a [u
             .is_some_and(|word| word.eq_ignore_ascii_case(b"left"))
     };
     let push = |is_left: bool| if is_left { &b"LPUSH"[..] } else { b"RPUSH" };
+
     let words = strings(reply)?;
     let (first, popped) = words.split_first()?;
     let mut request: Vec<&[u8]> = match rule {
@@ -111,6 +114,7 @@ fn undo<'a>(rule: PopRule, args: Args<'a>, reply: &'a [u8]) -> Option<Vec<&'a [u
             ]
         }
     };
+
     // The reverse order restores a list, and puts each score before its member.
     request.extend(popped.iter().rev());
     Some(request)
@@ -153,7 +157,8 @@ async fn send_undo(pool: &UpstreamPool, reservation: Reservation) -> bool {
     let request = Bytes::from(reservation.undo);
     while !reservation.fence.is_closed() {
         if let Ok(key) = upstream_key(pool, &reservation.fence, reservation.slot) {
-            // A shared upstream has the permissions of some client.
+            // A shared upstream has the permissions of the client that it has named last, and these
+            // may not allow the request. So it takes an upstream of its own.
             let upstream = pool.dedicated_upstream(key, Purpose::Waits);
             let outcome = upstream.send(&notifier, &request, 1).outcome().await;
             upstream.close();

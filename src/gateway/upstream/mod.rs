@@ -160,6 +160,7 @@ impl Upstream {
             last_heard: now,
             ..UpstreamState::default()
         };
+
         if key.proto == Proto::Resp3 {
             state.push(None, &Bytes::from_static(HELLO_3), 1);
         }
@@ -173,6 +174,7 @@ impl Upstream {
         if purpose == Purpose::Requests {
             state.push_message(LinkMessage::Share);
         }
+
         let upstream = Rc::new(Self {
             hub: Arc::clone(hub),
             key,
@@ -409,6 +411,7 @@ impl Upstream {
         {
             state.waker = Some(cx.waker().clone());
         }
+
         // Reading comes first, to notice a closed link. Requests that are not written yet can then
         // be sent again.
         self.read(&mut state, socket, input, cx)?;
@@ -426,6 +429,7 @@ impl Upstream {
                 state.write(socket, cx)?;
             }
         }
+
         let _ = Pin::new(&mut *socket).poll_flush(cx)?;
         Poll::Pending
     }
@@ -448,6 +452,7 @@ impl Upstream {
                 Poll::Ready(0) => return Err(UnexpectedEof.into()),
                 Poll::Ready(_) => {}
             }
+
             state.last_heard = self.hub.clock.mono_time();
             let acks_before = state.refusal_acks;
             state.receive(input)?;
@@ -470,6 +475,7 @@ impl Upstream {
         if state.closed {
             return;
         }
+
         state.closed = true;
         state.last_used = self.hub.clock.mono_time();
         state.output = Output::default();
@@ -480,13 +486,14 @@ impl Upstream {
             .cluster
             .gateway_upstreams
             .fetch_sub(1, Ordering::Relaxed);
+
         let view = self.hub.cluster.router.view();
         let may_still_run =
             !is_closed_by_peer && view.table.present().any(|member| self.leads_to(member));
         for InFlight { call, start, .. } in in_flight {
             let Some(call) = call else { continue };
-            // One written byte is enough to count as sent, because a part may consist of several
-            // requests.
+            // A part may consist of several requests, and its first ones may have run before the
+            // rest is written. So one written byte is enough to count as sent.
             call.complete(if start >= sent {
                 CallOutcome::Unsent
             } else if may_still_run {
@@ -589,11 +596,13 @@ impl UpstreamState {
                 String::from_utf8_lossy(&reply).trim_end().to_owned(),
             ));
         };
+
         front.replies -= 1;
         let is_last = front.replies == 0;
         if let Some(refusal) = Refusal::decode(&reply) {
             front.refusal.get_or_insert(refusal);
-            // The node may have refused a script, or other clients may have removed it.
+            // The refused request may have been the load of a script, or other clients may have
+            // removed a script. So no script counts as sent any more.
             self.synced_scripts.clear();
             // After a refusal of a slot, the other node refuses all its later requests until this
             // acknowledgement.
@@ -604,6 +613,7 @@ impl UpstreamState {
         if !is_last {
             return Ok(());
         }
+
         let Some(done) = self.in_flight.pop_front() else {
             return Ok(());
         };
@@ -613,9 +623,11 @@ impl UpstreamState {
             "each reply frees the room of its request"
         );
         self.refusal_ack_pending &= !done.is_refusal_ack;
+
         match (done.call, done.refusal) {
             (Some(call), None) => call.complete_with(reply),
-            // This node lacks the script, too, or it was removed there. The client sends it again.
+            // `sync_needed` sends a script ahead of its request. So this node lacks the script,
+            // too, or it was removed there since. NOSCRIPT makes the client send it again.
             (Some(call), Some(refusal @ Refusal::NoScript)) => {
                 call.complete(CallOutcome::Reply(PartReply::short(refusal.client_reply())))
             }
