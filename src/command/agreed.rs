@@ -13,7 +13,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::session::Proposal;
 use larder_cluster::slot_table::ChangeError;
 use larder_cluster::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
@@ -132,7 +132,7 @@ fn carry_out(
         // by now.
         cx.session.login.proposal = propose(cx, kind, plan)?.map(Box::new);
     }
-    cx.must_retry = true;
+    cx.retry = Some(RetryReason::Wait);
     Ok(None)
 }
 

@@ -49,7 +49,7 @@ impl ImportClient {
             self.worker.refresh_now();
             match execute(&mut self.worker, &mut self.session, &mut self.reply, args) {
                 CommandOutcome::Done => break,
-                CommandOutcome::Retry if !self.worker.hub.shutdown_signal.is_closing() => {
+                CommandOutcome::Retry(_) if !self.worker.hub.shutdown_signal.is_closing() => {
                     thread::sleep(RETRY)
                 }
                 _ => {

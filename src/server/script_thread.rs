@@ -12,7 +12,7 @@ use std::thread;
 
 use tracing::error;
 
-use larder_base::limits::MIGRATION_PAUSE_RETRY;
+use larder_base::limits::RETRY_INTERVAL;
 use larder_cluster::routing::SlotLocation;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::RunMode;
@@ -81,14 +81,16 @@ fn serve(worker: &mut WorkerLocal, waiter: &Waiter) {
     let mut is_done = true;
     // Another script may have the script lock or a declared key, or the slot may be about to
     // migrate.
-    while blocking::rerun(worker, &mut parked) == CommandOutcome::Retry
-        && !waiter.client.is_killed()
+    while matches!(
+        blocking::rerun(worker, &mut parked),
+        CommandOutcome::Retry(_)
+    ) && !waiter.client.is_killed()
     {
         if slot_has_moved(&worker.hub, &parked) {
             is_done = false;
             break;
         }
-        thread::sleep(MIGRATION_PAUSE_RETRY);
+        thread::sleep(RETRY_INTERVAL);
         worker.refresh_now();
     }
     if !worker.state.ready_keys.is_empty() {

@@ -7,7 +7,7 @@ use crate::line;
 use larder::app;
 use larder::base::clock::Clock;
 use larder::base::rng::Rng;
-use larder::command::core::context::WorkerLocal;
+use larder::command::core::context::{RetryReason, WorkerLocal};
 use larder::command::core::session::Session;
 use larder::command::dispatch::execute::{CommandOutcome, execute};
 use larder::config::Config;
@@ -75,7 +75,7 @@ impl EmbeddedServer {
         let outcome = self.execute_slices(&request);
         let mut bytes = Vec::new();
         self.reply.take_into(&mut bytes);
-        (outcome != CommandOutcome::Retry)
+        (!matches!(outcome, CommandOutcome::Retry(_)))
             .then(|| Frame::read(&mut &bytes[..], &mut Vec::new()).expect("a reply"))
     }
 
@@ -106,7 +106,10 @@ impl EmbeddedServer {
                 &mut self.reply,
                 request.as_args(),
             );
-            if !std::mem::take(&mut self.session.must_yield) {
+            if !matches!(
+                outcome,
+                CommandOutcome::Retry(RetryReason::NextSlice { .. })
+            ) {
                 return outcome;
             }
         }

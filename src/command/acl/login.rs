@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::acl::check::{DenialContext, record_denial};
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::session::Session;
 use larder_hub::Hub;
 use larder_hub::clients::flag;
@@ -93,7 +93,9 @@ fn set_user(session: &mut Session, user: Arc<User>, is_authenticated: bool) {
 pub(crate) fn authenticate(cx: &mut Cx<'_>, name: &[u8], password: &[u8]) -> Result<(), Error> {
     if cx.now_ms < cx.session.login.next_attempt_ms {
         // A transaction cannot wait.
-        cx.must_retry = !cx.data.keeps_locks;
+        if !cx.data.keeps_locks {
+            cx.retry = Some(RetryReason::Wait);
+        }
         return Err(Error::WrongPass);
     }
     let context = DenialContext {

@@ -9,7 +9,7 @@
 use crate::acl::login::{self, authenticate};
 use crate::admin::tracking;
 use crate::cluster::gateway::hold_for_this_node;
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::session::{Closing, ReplyMode};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ALLOW_BUSY, FAST, Flags, LOADING, NO_AUTH, NOSCRIPT, STALE};
@@ -304,7 +304,7 @@ fn ping(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         // Many applications send PING on each new connection, and an election must not fail them.
         if !cx.data.keeps_locks {
             hold_for_this_node(cx.hub, cx.session)?;
-            cx.must_retry = true;
+            cx.retry = Some(RetryReason::Wait);
         }
         return Err(Error::ClusterDown);
     }

@@ -2,7 +2,7 @@
 //! [`larder_hub::overview`].
 
 use crate::acl::check::denial;
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::registry::{self, Command};
 use crate::core::spec::flags::{ADMIN, ALLOW_BUSY, LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::core::spec::rules::GatewayRule;
@@ -47,7 +47,7 @@ fn overview(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
             let has_names = cx.session.login.user.as_deref().is_none_or(may_see_names);
             cx.reply.bulk(&overview.json(has_names));
         }
-        None => cx.must_retry = true,
+        None => cx.retry = Some(RetryReason::Wait),
     }
     Ok(())
 }

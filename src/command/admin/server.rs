@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::admin::introspect::help_row;
 use crate::cluster::fewest_replicas;
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::session::Origin;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, FAST, LOADING, NOSCRIPT, READONLY, STALE};
@@ -175,7 +175,7 @@ fn reply_or_retry(
     let has_expired = timeout_ms != 0 && waited >= Duration::from_millis(timeout_ms);
     let is_waiting = copies.is_some_and(|copies| (copies as i64) < wanted);
     if is_waiting && !has_expired && !cx.data.keeps_locks {
-        cx.must_retry = true;
+        cx.retry = Some(RetryReason::Wait);
         return Err(Error::SlotNotServed);
     }
     if let Some(snapshots) = &mut cx.session.snapshots {

@@ -1,7 +1,7 @@
 //! SHUTDOWN: requests the shutdown of the server, or aborts it.
 
 use crate::admin::persistence::save::NO_DIR;
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::session::Closing;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, ALLOW_BUSY, LOADING, NO_MULTI, NOSCRIPT, STALE};
@@ -94,7 +94,7 @@ fn shutdown(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         Some(ShutdownMode::Saving) => {
             let snapshots = cx.session.snapshots.get_or_insert_default();
             snapshots.awaited_shutdown = Some(awaited.unwrap_or_default());
-            cx.must_retry = true;
+            cx.retry = Some(RetryReason::Wait);
         }
         // As in Redis, a closed connection signals success instead of a reply.
         Some(_) => cx.session.closing = Some(Closing::AfterReply),

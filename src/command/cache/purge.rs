@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use crate::admin::introspect::help_row;
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::cover::Cover;
 use crate::core::session::RunningPurge;
 use crate::core::spec::arg::Arg;
@@ -119,7 +119,7 @@ fn purge(
         cx.hub.purges.push(Arc::clone(&running.purge));
     }
     cx.session.purge = Some(running);
-    cx.must_retry = true;
+    cx.retry = Some(RetryReason::Wait);
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use super::specs::UNSUPPORTED;
 use super::state::unknown_node;
 use super::{is_leased, my_id, require_cluster};
 use crate::admin::introspect;
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::session::Proposal;
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::num::parse_i64;
@@ -136,7 +136,7 @@ pub(super) fn submit(
         }
         None => {
             cx.session.login.proposal = Some(proposal);
-            cx.must_retry = true;
+            cx.retry = Some(RetryReason::Wait);
         }
     }
     Ok(())

@@ -28,7 +28,7 @@ mod topology;
 pub use state::{owned_slot_count, reachable_member_count};
 pub use topology::{fewest_replicas, own_replicas};
 
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::spec::{CommandGroup, Spec};
 use larder_cluster::id::NodeId;
 use larder_cluster::routing::RoutingView;
@@ -65,10 +65,11 @@ fn require_lease(cx: &mut Cx<'_>) -> Result<(), Error> {
 
 /// Marks the command for a retry while the node waits for a lease. A transaction cannot wait.
 fn await_lease(cx: &mut Cx<'_>) -> Result<(), Error> {
-    cx.must_retry = cx.hub.lease_state(cx.worker.config().node_timeout()) == LeaseState::Awaited
+    let must_wait = cx.hub.lease_state(cx.worker.config().node_timeout()) == LeaseState::Awaited
         && !cx.hub.cluster.router.is_stopped()
         && !cx.data.keeps_locks;
-    if cx.must_retry {
+    if must_wait {
+        cx.retry = Some(RetryReason::Wait);
         return Err(Error::ClusterDown);
     }
     Ok(())

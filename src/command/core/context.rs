@@ -331,6 +331,21 @@ impl WorkerState {
     }
 }
 
+/// Why a request must run again, and so what its connection does in between.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RetryReason {
+    /// The request waits for something else, such as a paused slot, a lease, a script or a
+    /// snapshot. It runs again when its client is woken, or after
+    /// [`RETRY_INTERVAL`](larder_base::limits::RETRY_INTERVAL).
+    Wait,
+    /// The reply was only measured. The request runs again at once, after the connection has
+    /// reserved this much memory.
+    LongReply { needed_bytes: usize },
+    /// The request has done a slice of its work. It goes on after the worker's other clients, and
+    /// after the connection has reserved the memory, if any, for the next slice.
+    NextSlice { needed_bytes: Option<usize> },
+}
+
 /// Context of a running command.
 pub struct Cx<'a> {
     pub hub: &'a Hub,
@@ -342,8 +357,8 @@ pub struct Cx<'a> {
     pub command: &'static Command,
     /// Slot of the command's keys; `None` outside a cluster.
     pub slot: Option<Slot>,
-    /// The command changed nothing and must be retried, because its slot is paused.
-    pub must_retry: bool,
+    /// Set if the command has changed nothing and must run again. Its result is then ignored.
+    pub retry: Option<RetryReason>,
     /// Set if the command blocks.
     pub pending_wait: Option<PendingWait>,
     /// The script changed nothing and must run on the thread for long scripts.

@@ -7,10 +7,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::link::REPLY_TOO_LARGE;
 use crate::core::registry;
-use crate::core::session::ReplyMemory;
 use crate::core::spec::flags::{READONLY, WRITE};
 use crate::core::spec::rules::MultiRule;
 use larder_base::limits::READ_MIN_BYTES;
@@ -74,7 +73,7 @@ impl Cx<'_> {
         }
 
         let reserved_bytes = self.session.client.reserved_bytes.load(Relaxed);
-        let was_refused = std::mem::take(&mut self.session.reply_memory) == ReplyMemory::Refused;
+        let was_refused = std::mem::take(&mut self.session.lacks_reply_memory);
         let max_bytes = self.hub.client_bounds(self.worker.config()).request_max as usize;
         if bytes <= max_bytes && !was_refused {
             // A reply that has outgrown its reservation may do so again, so the number of attempts
@@ -84,11 +83,15 @@ impl Cx<'_> {
             } else {
                 bytes
             };
-            self.session.reply_memory = ReplyMemory::Awaited(bytes.min(max_bytes));
+            self.retry = Some(RetryReason::LongReply {
+                needed_bytes: bytes.min(max_bytes),
+            });
+
             if !self.command.spec.has(READONLY) {
                 self.session.client.set(flag::AWAITS_REMOVED, true);
             }
-            self.must_retry = true;
+
+            // The next attempt counts its hits and misses again.
             self.data.hits.set(0);
             self.data.misses.set(0);
         }

@@ -284,7 +284,9 @@ pub struct Session {
     /// The next command is a write that waits for something that Redis does not have, or for which
     /// it would wait, too. So it runs even if the client has left by then.
     pub outlasts_client: bool,
-    pub reply_memory: ReplyMemory,
+    /// The connection could not reserve the memory that the next request has asked for. So the
+    /// request fails if it needs that memory again.
+    pub lacks_reply_memory: bool,
     pub origin: Origin,
     pub network: ClientNetwork,
     pub run_mode: RunMode,
@@ -306,20 +308,6 @@ pub struct Session {
     pub purge: Option<Box<RunningPurge>>,
     /// Present while the next request is a KEYS that has started.
     pub listing: Option<Box<KeyListing>>,
-    /// The next request has done a slice of its work. It runs again without a pause, after the
-    /// worker's other clients. The connection clears this.
-    pub must_yield: bool,
-}
-
-/// The memory for the reply of a session's next request.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ReplyMemory {
-    #[default]
-    Unasked,
-    /// The request runs again once the connection has taken this many bytes.
-    Awaited(usize),
-    /// The request fails if it needs them again.
-    Refused,
 }
 
 impl Session {
@@ -338,7 +326,7 @@ impl Session {
             watched: Vec::new(),
             retrying_since: None,
             outlasts_client: false,
-            reply_memory: ReplyMemory::Unasked,
+            lacks_reply_memory: false,
             origin: Origin::Client,
             network: ClientNetwork::Internal,
             run_mode: RunMode::Direct,
@@ -352,7 +340,6 @@ impl Session {
             snapshots: None,
             purge: None,
             listing: None,
-            must_yield: false,
         }
     }
 

@@ -13,12 +13,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::cover::Cover;
 use crate::core::data::Data;
 use crate::core::link::REPLY_TOO_LARGE;
 use crate::core::reply_memory::NO_ROOM;
-use crate::core::session::{KeyListing, ReplyMemory};
+use crate::core::session::KeyListing;
 use crate::data::elements::checked_pattern;
 use larder_base::glob;
 use larder_base::num::parse_i64;
@@ -42,8 +42,9 @@ pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if let Some(listing) = &cx.session.listing {
         cx.earlier_work_ns = listing.work_ns;
     }
+
     let mut listing = match cx.session.listing.take() {
-        Some(_) if cx.session.reply_memory == ReplyMemory::Refused => return Err(NO_ROOM),
+        Some(_) if cx.session.lacks_reply_memory => return Err(NO_ROOM),
         Some(listing) => listing,
         None => Box::new(KeyListing {
             client: Arc::clone(&cx.session.client),
@@ -58,6 +59,7 @@ pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }),
     };
 
+    // A transaction or script must be seen whole, so no other client may run between its slices.
     if cx.data.keeps_locks || cx.session.in_script {
         let array = cx.reply.deferred_array();
         while !listing.shards.is_empty() {
@@ -67,7 +69,7 @@ pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     }
 
-    collect_slice(cx, &mut listing, pattern)?;
+    let needed_bytes = collect_slice(cx, &mut listing, pattern)?;
     if !listing.shards.is_empty() {
         // The slice counts as time of the command, and as busy time of the worker.
         let ended_ns = cx.worker.clock.mono_ns();
@@ -75,10 +77,9 @@ pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.worker.last_end_ns = ended_ns;
 
         cx.session.listing = Some(listing);
-        cx.session.must_yield = true;
         // Each wait between two slices has a time limit of its own.
         cx.session.retrying_since = None;
-        cx.must_retry = true;
+        cx.retry = Some(RetryReason::NextSlice { needed_bytes });
         return Ok(());
     }
 
@@ -92,8 +93,13 @@ pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Adds the next slice to the listing, or asks the connection for the memory that it needs.
-fn collect_slice(cx: &mut Cx<'_>, listing: &mut KeyListing, pattern: &[u8]) -> Result<(), Error> {
+/// Adds the next slice to the listing, if it fits. Returns the bytes that the connection must
+/// reserve before the next attempt.
+fn collect_slice(
+    cx: &mut Cx<'_>,
+    listing: &mut KeyListing,
+    pattern: &[u8],
+) -> Result<Option<usize>, Error> {
     let held_bytes = listing.client.listed_bytes.load(Relaxed);
     let room_bytes = room_bytes(cx, held_bytes);
     let mut names = Reply::default();
@@ -117,23 +123,26 @@ fn collect_slice(cx: &mut Cx<'_>, listing: &mut KeyListing, pattern: &[u8]) -> R
         if names.limit_bytes() >= room_bytes {
             return Err(NO_ROOM);
         }
+
         // Very long names were only measured. Many clients may run their first slices before an
         // evicted one has freed its memory.
         let bytes = names.take_back(start);
         if Some(bytes) > room_bytes {
             return Err(NO_ROOM);
         }
-        cx.session.reply_memory = ReplyMemory::Awaited(bytes);
         (listing.shards.start, listing.next, listing.count) = before;
-    } else if !names.is_empty() {
+        return Ok(Some(bytes));
+    }
+
+    if !names.is_empty() {
         let bytes = held_bytes + names.pending_bytes() + size_of::<Bytes>();
         listing.client.listed_bytes.store(bytes, Relaxed);
         listing.chunks.push(into_chunk(names));
         if bytes > SLICE_BYTES && !listing.shards.is_empty() {
-            cx.session.reply_memory = ReplyMemory::Awaited(SLICE_BYTES);
+            return Ok(Some(SLICE_BYTES));
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 /// The most bytes that a listing may add to those that it holds, if replies have a limit.

@@ -46,7 +46,7 @@ pub(crate) fn record(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
 
 #[inline(never)]
 fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
-    if cx.must_retry || cx.must_offload || cx.pending_wait.is_some() {
+    if cx.retry.is_some() || cx.must_offload || cx.pending_wait.is_some() {
         return;
     }
 

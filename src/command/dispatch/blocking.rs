@@ -125,7 +125,7 @@ pub fn rerun(worker: &mut WorkerLocal, parked: &mut ParkedCommand) -> CommandOut
         slot: *slot,
     };
     let outcome = run(worker, session, reply, request);
-    if outcome != CommandOutcome::Retry {
+    if !matches!(outcome, CommandOutcome::Retry(_)) {
         session.retrying_since = None;
     }
     worker.state.pending_wait = None;

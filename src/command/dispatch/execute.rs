@@ -9,7 +9,7 @@ pub use crate::dispatch::run::CommandOutcome;
 use std::sync::atomic::Ordering;
 
 use crate::cluster::gateway;
-use crate::core::context::WorkerLocal;
+use crate::core::context::{RetryReason, WorkerLocal};
 use crate::core::registry::{self, Command};
 use crate::core::session::{Closing, ReplyMode, Session};
 use crate::core::spec::flags::DENYOOM;
@@ -55,7 +55,7 @@ pub fn execute_inline(
         end_suppression(session, reply, mark);
     }
     deliver_queued(session, reply, outcome);
-    if outcome != CommandOutcome::Retry {
+    if !matches!(outcome, CommandOutcome::Retry(_)) {
         session.retrying_since = None;
     }
     if session.caching.has_override {
@@ -191,7 +191,7 @@ fn dispatch(
 
     let slot = match checks::check(worker, session, command, args) {
         Ok(slot) => slot,
-        Err(AdmitError::Retry) => return CommandOutcome::Retry,
+        Err(AdmitError::Retry) => return CommandOutcome::Retry(RetryReason::Wait),
         Err(AdmitError::Remote(slot)) => {
             // The database of a KEYS may have moved between two slices. Its owner starts over.
             session.listing = None;

@@ -30,7 +30,7 @@ use larder_resp::reply::Reply;
 #[derive(Debug)]
 pub enum AdmitError {
     Rejected(Error),
-    /// The slot is paused, so the command must be retried.
+    /// The command must wait, for example for a paused slot or a lease, and is then retried.
     Retry,
     /// The gateway must run the command on other nodes: on the owner of a slot, if all its keys
     /// share one.

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use crate::admin::{latency, monitor, slowlog};
 use crate::cache::{rule_effects, sample};
-use crate::core::context::{Cx, WorkerLocal};
+use crate::core::context::{Cx, RetryReason, WorkerLocal};
 use crate::core::data::Data;
 use crate::core::registry::{self, Command};
 use crate::core::session::{RunMode, Session};
@@ -27,8 +27,8 @@ use larder_resp::reply::Reply;
 #[must_use]
 pub enum CommandOutcome {
     Done,
-    /// The command changed nothing and must be retried: its slot is paused, or it works in slices.
-    Retry,
+    /// The command changed nothing and must run again.
+    Retry(RetryReason),
     /// The client is blocked, and `WorkerState::pending_wait` describes the wait. The reply follows
     /// later.
     Blocked,
@@ -78,7 +78,7 @@ pub fn run(
         reply,
         command,
         slot,
-        must_retry: false,
+        retry: None,
         pending_wait: None,
         must_offload: false,
         earlier_work_ns: 0,
@@ -131,9 +131,9 @@ pub fn run(
     );
 
     // A request that waits has not ended, so it gets no reply and is not counted yet.
-    if cx.must_retry {
+    if let Some(reason) = cx.retry {
         audit::record_beginning(&mut cx, *args);
-        return CommandOutcome::Retry;
+        return CommandOutcome::Retry(reason);
     }
     if cx.must_offload {
         return CommandOutcome::Offload;

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::keys;
 use crate::core::link::PROVISIONAL;
 use crate::core::pending_wait::{FillWait, PendingWait, TimeoutReply};
@@ -68,7 +68,7 @@ pub(crate) fn block_client(cx: &mut Cx<'_>, wait: WaitRequest<'_>) -> Result<(),
         return Ok(());
     }
     if cx.session.pending_remote_view() != 0 {
-        cx.must_retry = true;
+        cx.retry = Some(RetryReason::Wait);
         return Err(Error::SlotNotServed);
     }
     // A retried command keeps its position in the queues and its deadline.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{Flags, LOADING, NOSCRIPT, PUBSUB, STALE};
 use crate::core::spec::key_spec::{KeySpec, NOT_KEY};
@@ -172,7 +172,7 @@ fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Resu
             .any(|name| pubsub.may_match_events(kind, name))
         && !pubsub.event_demand.request(cx.hub.clock.mono_time())
     {
-        cx.must_retry = true;
+        cx.retry = Some(RetryReason::Wait);
         return Ok(());
     }
 

@@ -176,7 +176,7 @@ fn run(cx: &mut Cx<'_>, args: Args<'_>, by_digest: bool, read_only: bool) -> Res
 /// Shows MONITOR clients a script that did not start, unless it will be retried.
 /// [`ScriptRun::start`] shows the others.
 pub(crate) fn monitor_refused(cx: &mut Cx<'_>, args: Args<'_>) {
-    if !cx.must_retry {
+    if cx.retry.is_none() {
         run::feed_monitors_always(cx, args);
     }
 }

@@ -12,7 +12,7 @@ use tracing::{debug, info, warn};
 use crate::acl;
 use crate::acl::check::{AclRequest, DenialContext};
 use crate::cache::rule_effects;
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::keys;
 use crate::core::registry::{self, Command};
 use crate::core::session::Closing;
@@ -372,7 +372,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
             {
                 return Ok(Some(error));
             }
-            self.cx.must_retry = true;
+            self.cx.retry = Some(RetryReason::Wait);
             return Err(run_control::ScriptStopReason::Restart);
         }
         Ok(None)

@@ -35,7 +35,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::session::RunMode;
 use crate::dispatch::{locks, run};
 use larder_base::clock::{MonoTime, RunTime};
@@ -70,7 +70,7 @@ const RELEASE_INTERVAL_NS: u64 = 100_000_000;
 pub(crate) enum ScriptStopReason {
     /// SCRIPT KILL, FUNCTION KILL, or a shutdown.
     Killed,
-    /// The script has changed nothing and runs again: later if `Cx::must_retry` is set, on the
+    /// The script has changed nothing and runs again: later if `Cx::retry` is set, on the
     /// thread for long scripts if `Cx::must_offload` is. Its partial reply is dropped.
     Restart,
 }
@@ -359,9 +359,11 @@ impl<'a> ScriptRun<'a> {
 fn restart_on_script_thread(cx: &mut Cx<'_>) -> ScriptStopReason {
     // The request is retried instead while the gateway owes the client earlier replies, or the
     // thread's queue is full.
-    cx.must_retry =
-        cx.session.pending_remote_view() != 0 || !cx.hub.scripting.running.has_room_to_offload();
-    cx.must_offload = !cx.must_retry;
+    if cx.session.pending_remote_view() != 0 || !cx.hub.scripting.running.has_room_to_offload() {
+        cx.retry = Some(RetryReason::Wait);
+    } else {
+        cx.must_offload = true;
+    }
     ScriptStopReason::Restart
 }
 
@@ -374,8 +376,9 @@ pub(crate) fn kill(cx: &mut Cx<'_>, kind: ScriptKind) -> Result<(), Error> {
     let outcome = running.kill(kind);
     // A script is not registered between its stop on a worker and its start on the thread for long
     // scripts.
-    cx.must_retry =
-        outcome == Err(Error::NotBusy) && running.has_offloaded() && !cx.data.keeps_locks;
+    if outcome == Err(Error::NotBusy) && running.has_offloaded() && !cx.data.keeps_locks {
+        cx.retry = Some(RetryReason::Wait);
+    }
     outcome?;
     cx.reply.ok();
     Ok(())

@@ -247,7 +247,7 @@ impl Connection {
             parked.args.as_args(),
         ) {
             CommandOutcome::Blocked => self.block(&mut scratch.worker, &reply, parked.args),
-            CommandOutcome::Retry => {
+            CommandOutcome::Retry(_) => {
                 let mut placeholder = Session::new(Arc::clone(&self.guard.client), false);
                 // The pause reads the placeholder to learn whether it outlasts the end of the
                 // client's input.

@@ -12,8 +12,8 @@ use crate::connection::pause::must_wait_for_turn;
 use crate::connection::scratch::{Executor, Scratch, reply_buffer};
 use larder_base::limits::{READ_BYTES, YIELD_AFTER_NS};
 use larder_command::cluster::gateway::handle_message;
-use larder_command::core::context::WorkerLocal;
-use larder_command::core::session::{Closing, ReplyMemory};
+use larder_command::core::context::{RetryReason, WorkerLocal};
+use larder_command::core::session::Closing;
 use larder_command::dispatch::execute::{CommandOutcome, execute_inline, paused_by};
 use larder_gateway::GatewayContext;
 use larder_hub::clients::flag;
@@ -26,6 +26,16 @@ use larder_resp::reply::Reply;
 use larder_resp::request::{RequestLimits, Scan};
 use larder_store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchTarget};
 use larder_store::memory::arena::CELL_BYTES_MAX;
+
+/// What has become of the first request of the input.
+enum Attempt {
+    /// It has run, or has been parked or forwarded. The input goes on behind it.
+    Consumed,
+    /// It stays in the input, and the batch ends.
+    Waits,
+    /// As `Waits`, and the worker's other clients run before the next attempt.
+    Yields,
+}
 
 impl Connection {
     /// Executes requests from the connection's own buffer.
@@ -41,13 +51,8 @@ impl Connection {
 
         // The last attempt has found its reply too long. Room is made here, where no shard is
         // locked.
-        if let ReplyMemory::Awaited(bytes) = self.movable.session.reply_memory {
-            let has_room = self.reserve_memory(&scratch.worker, bytes);
-            self.movable.session.reply_memory = if has_room {
-                ReplyMemory::Unasked
-            } else {
-                ReplyMemory::Refused
-            };
+        if let Some(bytes) = self.movable.needed_reply_bytes.take() {
+            self.movable.session.lacks_reply_memory = !self.reserve_memory(&scratch.worker, bytes);
             if self.guard.client.is_killed() {
                 return NextStep::Close;
             }
@@ -80,9 +85,7 @@ impl Connection {
         };
 
         self.guard.client.reserved_bytes.store(0, Ordering::Relaxed);
-        if self.movable.session.reply_memory == ReplyMemory::Refused {
-            self.movable.session.reply_memory = ReplyMemory::Unasked;
-        }
+        self.movable.session.lacks_reply_memory = false;
 
         if consumed < input.len() {
             self.movable.input = input;
@@ -176,11 +179,13 @@ impl Connection {
                 },
             };
 
-            if !self.execute_one(&rest[..length], args, needs_ticket, worker, reply) {
-                if mem::take(&mut self.movable.session.must_yield) {
+            match self.execute_one(&rest[..length], args, needs_ticket, worker, reply) {
+                Attempt::Consumed => {}
+                Attempt::Waits => break,
+                Attempt::Yields => {
                     budget.requests = 0;
+                    break;
                 }
-                break;
             }
             rest = &rest[length..];
             budget.requests -= 1;
@@ -290,8 +295,7 @@ impl Connection {
         }
     }
 
-    /// Executes the request that `input` consists of. Without `args`, the scanner has them. Returns
-    /// false if the request must wait.
+    /// Executes the request that `input` consists of. Without `args`, the scanner has them.
     #[inline]
     fn execute_one(
         &mut self,
@@ -300,12 +304,12 @@ impl Connection {
         needs_ticket: bool,
         worker: &mut WorkerLocal,
         reply: &mut Reply,
-    ) -> bool {
+    ) -> Attempt {
         let args = args.unwrap_or_else(|| self.movable.scanner.args(input));
         // A web page can make a browser send HTTP to this port, with commands in the body.
         if input[0] != b'*' && is_http(args) {
             self.refuse_http();
-            return false;
+            return Attempt::Waits;
         }
 
         // A client without the password gets its errors at once, so that it cannot fill the input
@@ -315,7 +319,7 @@ impl Connection {
             && paused_by(worker, &self.movable.session, args).is_some()
         {
             self.pause_for(deadline.since(worker.state.unix_time()));
-            return false;
+            return Attempt::Waits;
         }
 
         // At a gateway, a request may have to wait for earlier ones that were forwarded.
@@ -324,15 +328,16 @@ impl Connection {
             .as_mut()
             .is_some_and(|pipeline| pipeline.must_wait())
         {
-            return false;
+            return Attempt::Waits;
         }
+
         if needs_ticket
             && self.movable.session.authenticated
             && !self.is_leaving()
             && must_wait_for_turn(&mut self.waiting, worker, &mut self.movable.session, args)
         {
             self.pause_until_retry();
-            return false;
+            return Attempt::Waits;
         }
 
         let link_mark = self
@@ -344,7 +349,7 @@ impl Connection {
         if link_mark.is_some()
             && handle_message(&worker.hub, &mut self.movable.session, reply, args)
         {
-            return true;
+            return Attempt::Consumed;
         }
 
         match (
@@ -361,7 +366,7 @@ impl Connection {
                     reply,
                 );
                 self.block(worker, reply, args);
-                return true;
+                return Attempt::Consumed;
             }
             (CommandOutcome::Offload, _) => {
                 let args = args.to_owned();
@@ -372,7 +377,7 @@ impl Connection {
                     reply,
                 );
                 self.offload(worker, reply, args);
-                return true;
+                return Attempt::Consumed;
             }
             (CommandOutcome::Done, Some(pipeline)) => pipeline.record_local(&self.movable.session),
             (CommandOutcome::Remote(slot), pipeline) => {
@@ -386,29 +391,41 @@ impl Connection {
                     session: &mut self.movable.session,
                 };
                 if !pipeline.submit(&mut context, reply, args, raw, slot) {
-                    return false;
+                    return Attempt::Waits;
                 }
             }
-            (CommandOutcome::Retry, _)
-                if self.movable.session.must_yield
-                    || matches!(self.movable.session.reply_memory, ReplyMemory::Awaited(_)) =>
-            {
-                return false;
-            }
-            (CommandOutcome::Retry, pipeline) => {
-                if pipeline
-                    .as_mut()
-                    .is_some_and(|pipeline| pipeline.wait_until_drained())
-                {
-                    return false;
-                }
-                self.pause_until_retry();
-                return false;
-            }
+            (CommandOutcome::Retry(reason), _) => return self.prepare_retry(reason),
         }
 
         self.end_request();
-        true
+        Attempt::Consumed
+    }
+
+    /// Arranges what must happen before the current request runs again.
+    #[cold]
+    fn prepare_retry(&mut self, reason: RetryReason) -> Attempt {
+        match reason {
+            RetryReason::Wait => {
+                // The request may wait for the replies of earlier ones that the gateway has
+                // forwarded. Their arrival wakes the connection, so it needs no timer then.
+                let is_draining = self
+                    .pipeline
+                    .as_mut()
+                    .is_some_and(|pipeline| pipeline.wait_until_drained());
+                if !is_draining {
+                    self.pause_until_retry();
+                }
+                Attempt::Waits
+            }
+            RetryReason::LongReply { needed_bytes } => {
+                self.movable.needed_reply_bytes = Some(needed_bytes);
+                Attempt::Waits
+            }
+            RetryReason::NextSlice { needed_bytes } => {
+                self.movable.needed_reply_bytes = needed_bytes;
+                Attempt::Yields
+            }
+        }
     }
 
     #[cold]

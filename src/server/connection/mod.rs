@@ -61,7 +61,7 @@ use larder_cluster::slot_table::ClientNetwork;
 use larder_command::acl::login;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::reply_memory::may_have_removed;
-use larder_command::core::session::{GatewaySession, Origin, ReplyMemory, Session};
+use larder_command::core::session::{GatewaySession, Origin, Session};
 use larder_gateway::Pipeline;
 use larder_hub::clients::{flag, signal};
 use larder_hub::cluster::fencing::Fence;
@@ -541,7 +541,7 @@ impl Connection {
                         .output_memory_bytes
                         .store(0, Ordering::Relaxed);
                     // A request that waits for memory has yet to build its reply.
-                    if self.movable.session.reply_memory == ReplyMemory::Unasked {
+                    if self.movable.needed_reply_bytes.is_none() {
                         self.guard.client.set(flag::AWAITS_REMOVED, false);
                     }
                 }

@@ -19,6 +19,8 @@ pub(super) struct MovableState {
     pub consumed: usize,
     /// If not 0, the input is an incomplete request that lacks at least this many bytes.
     pub missing_bytes: usize,
+    /// Memory that must be reserved before the next request runs again.
+    pub needed_reply_bytes: Option<usize>,
     /// Replies that the socket has not accepted yet.
     pub unsent: Option<Box<Reply>>,
     /// Unsent replies that wait for replicas.
@@ -44,6 +46,7 @@ impl MovableState {
             input: Vec::new(),
             consumed: 0,
             missing_bytes: 0,
+            needed_reply_bytes: None,
             unsent: None,
             held: None,
             protocol: Proto::Resp2,

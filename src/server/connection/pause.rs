@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::{Connection, NextStep, TurnBudget};
 use crate::connection::scratch::{ClientGuard, Scratch};
 use larder_base::clock::MonoTime;
-use larder_base::limits::MIGRATION_PAUSE_RETRY;
+use larder_base::limits::RETRY_INTERVAL;
 use larder_cluster::slot_set::SlotSet;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::Session;
@@ -43,7 +43,7 @@ impl Connection {
     /// Delays the next request until something changes that requests wait for.
     #[cold]
     pub(super) fn pause_until_retry(&mut self) {
-        self.pause_for(MIGRATION_PAUSE_RETRY);
+        self.pause_for(RETRY_INTERVAL);
         let hub = &self.guard.context.hub;
         hub.cluster.wake_when_resumed(&self.guard.client);
 

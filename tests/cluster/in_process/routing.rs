@@ -139,7 +139,7 @@ impl Node {
             .collect();
         match progress {
             CommandOutcome::Done => Some(text),
-            CommandOutcome::Retry
+            CommandOutcome::Retry(_)
             | CommandOutcome::Remote(_)
             | CommandOutcome::Blocked
             | CommandOutcome::Offload => {

@@ -473,7 +473,7 @@ fn run(worker: &mut WorkerLocal, session: &mut Session, request: &OwnedArgs) -> 
         .collect();
     match progress {
         CommandOutcome::Done => Some(text),
-        CommandOutcome::Retry
+        CommandOutcome::Retry(_)
         | CommandOutcome::Remote(_)
         | CommandOutcome::Blocked
         | CommandOutcome::Offload => None,

@@ -1,6 +1,6 @@
 //! SAVE, BGSAVE and LASTSAVE. Another thread does the work, so SAVE delays only its own client.
 
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::core::spec::rules::GatewayRule;
@@ -77,7 +77,7 @@ fn request(cx: &mut Cx<'_>, pace: SavePace) -> Result<Option<u64>, Error> {
         Ok(attempts) => Ok(Some(attempts)),
         // In Redis, the snapshot of SAVE or FLUSHALL delays other commands, and fails none.
         Err(SavePace::Full) if !cx.data.keeps_locks => {
-            cx.must_retry = true;
+            cx.retry = Some(RetryReason::Wait);
             Ok(None)
         }
         Err(_) => Err(Error::Fixed("ERR Background save already in progress")),
@@ -101,7 +101,7 @@ fn save(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let status = cx.hub.persistence.status().save.clone();
     if status.successes + status.failures < awaited {
         cx.session.snapshots.get_or_insert_default().awaited_save = Some(awaited);
-        cx.must_retry = true;
+        cx.retry = Some(RetryReason::Wait);
         return Ok(());
     }
 

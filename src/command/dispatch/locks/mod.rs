@@ -8,7 +8,7 @@
 
 pub(crate) mod hot_reads;
 
-use crate::core::context::Cx;
+use crate::core::context::{Cx, RetryReason};
 use crate::core::data::Data;
 use crate::core::keys;
 use crate::core::registry::Command;
@@ -314,7 +314,7 @@ fn reject_or_retry(cx: &mut Cx<'_>, error: AdmitError) -> Error {
         AdmitError::Rejected(error) => error,
         // The retry looks up the slot's new owner.
         AdmitError::Retry | AdmitError::Remote(_) => {
-            cx.must_retry = true;
+            cx.retry = Some(RetryReason::Wait);
             Error::SlotNotServed
         }
     }
@@ -381,7 +381,7 @@ fn wait_for_script(cx: &mut Cx<'_>, shards: ShardSet) -> Error {
     }
 
     route::keep_write(cx.session, cx.command);
-    cx.must_retry = true;
+    cx.retry = Some(RetryReason::Wait);
     Error::BusyScript
 }
 
