@@ -119,6 +119,7 @@ fn carry_out(
             "{kind} of a cluster cannot change inside a transaction"
         )));
     }
+
     if let Some(mut proposal) = cx.session.login.proposal.take() {
         match proposal.outcome.poll() {
             Some(Ok(())) => return Ok(Some(proposal.entries)),
@@ -158,6 +159,7 @@ fn propose(
     if is_submitting {
         return Ok(None);
     }
+
     // Settings are installed before their table, so the plan sees those of this table or of a later
     // one.
     let view = cx.hub.cluster.router.view();
@@ -166,6 +168,7 @@ fn propose(
             "CLUSTERDOWN This node has not joined a cluster yet",
         ));
     }
+
     let present = view.table.settings_of(kind);
     let Plan {
         mut entries,
@@ -180,6 +183,7 @@ fn propose(
         entries,
         known: present.version,
     };
+
     // A change that frees bytes always fits.
     if view.table.changed_settings(&changes).bytes() > budget_bytes.max(present.bytes()) {
         return Err(refusal(
@@ -190,6 +194,7 @@ fn propose(
             ),
         ));
     }
+
     let Some(outcome) = cx
         .hub
         .cluster

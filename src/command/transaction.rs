@@ -205,7 +205,10 @@ fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     } else {
         None
     };
+
+    // Eviction locks shards of its own, so it comes before the transaction takes its locks.
     check_memory(cx, transaction, has_script).map_err(|error| Error::exec_aborted_by(&error))?;
+
     let mut shards = cx.data.shards_of(cx.slot);
     for (command, args) in &transaction.queue {
         shards |= locks::needed_shards(&cx.data, command, args.as_args(), true);
@@ -214,6 +217,7 @@ fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
         shards.insert(cx.hub.keyspace.map_of(watched.db).key(&watched.key).shard);
     }
     cx.data.lock_shards(shards);
+
     let changes_all_keys = transaction
         .queue
         .iter()
@@ -497,6 +501,7 @@ fn watch(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.session.transaction.is_some() {
         return Err(Error::WatchInsideMulti);
     }
+
     let number = cx.session.db;
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);
@@ -521,6 +526,7 @@ fn watch(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
                 .fetch_add(bytes.len(), Ordering::Relaxed);
         }
     }
+
     cx.session
         .client
         .watched_keys

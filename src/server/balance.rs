@@ -59,6 +59,7 @@ impl Balancer {
         if load <= LOADED_PERMILLE {
             return;
         }
+
         let loads = context
             .thread
             .workers
@@ -68,8 +69,12 @@ impl Balancer {
         else {
             return;
         };
+
+        // `choose` counts the commands since its last call. So it also runs at the first imbalance,
+        // whose choice is not used, to start the count for the second.
         self.was_unbalanced = true;
         let chosen = choose(context, load, load - target_load, self.since_ns);
+
         // Until the target has measured its new load, no other worker chooses it.
         let claim = || {
             let load = &target.load_permille;
@@ -111,6 +116,7 @@ fn choose(context: &WorkerContext, load: u64, gap: u64, now_ns: u64) -> Option<R
             busy.push((slot, commands));
         }
     }
+
     let all_commands: u64 = busy.iter().map(|(_, commands)| commands).sum();
     let is_settled = |slot: &ConnectionSlot| {
         slot.moved_ns

@@ -64,6 +64,7 @@ impl Server {
     pub fn start(hub: Arc<Hub>, config: &Config) -> anyhow::Result<Self> {
         net::fd_limit::ensure_limit(&hub)?;
         let bound = net::listener::bind(config)?;
+
         let address = if config.prefers_tls_port() {
             BoundListener::tls_address
         } else {
@@ -73,6 +74,7 @@ impl Server {
         if let Some(first) = local_addrs.first() {
             hub.process.client_port.get_or_init(|| first.port());
         }
+
         let threads = Arc::new(Threads::new(Arc::clone(&hub)));
         let acceptor = Threads::new(Arc::clone(&hub));
         let server = Self {
@@ -99,6 +101,7 @@ impl Server {
             .map(|_| mpsc::channel(HANDOFF_MAX))
             .unzip();
         let workers: Arc<[WorkerHandle]> = senders.into_iter().map(WorkerHandle::new).collect();
+
         for (index, queue) in queues.into_iter().enumerate() {
             let config = WorkerConfig {
                 index,
@@ -113,18 +116,21 @@ impl Server {
             self.threads
                 .spawn(format!("larder-{index}"), move || worker::run(config))?;
         }
+
         let hub = Arc::clone(&self.hub);
         let handles = Arc::clone(&workers);
         self.threads.spawn("larder-timer".to_owned(), move || {
             timer::run(&hub, &handles, &resumptions, &stopped);
             Ok(())
         })?;
+
         let hub = Arc::clone(&self.hub);
         let requests = self.hub.scripting.running.open_offload_queue();
         self.threads.spawn("larder-scripts".to_owned(), move || {
             script_thread::run(hub, requests);
             Ok(())
         })?;
+
         let hub = Arc::clone(&self.hub);
         let threads = Arc::clone(&self.threads);
         self.acceptor.spawn("larder-accept".to_owned(), move || {
@@ -184,10 +190,14 @@ fn accept(
             }
             let links = hub.cluster.gateway_links.listen();
             acceptors.spawn(Acceptor::new(Arc::clone(hub), Arc::clone(workers)).run_links(links));
+
             let outcome = tokio::select! {
                 () = hub.shutdown_signal.wait_requested(ShutdownMode::Graceful) => Ok(()),
                 Some(Ok(Err(error))) = acceptors.join_next() => Err(error),
             };
+
+            // A node serves and redirects clients while it leaves, so the listeners close only
+            // afterwards.
             if outcome.is_ok() {
                 info!("shutting down ({})", hub.shutdown_signal.source());
                 shutdown::leave_cluster(hub).await;
@@ -197,10 +207,12 @@ fn accept(
                 hub.shutdown_signal
                     .request(ShutdownMode::Immediate, "failed listener");
             }
+
             *drained_since_ns = hub.clock.mono_ns();
             if shutdown::drain(hub).await {
                 return outcome;
             }
+
             info!("shutdown aborted; accepting connections again");
             bound =
                 net::listener::rebind(&addresses, &hub.config.load()).unwrap_or_else(|reason| {

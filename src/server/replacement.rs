@@ -155,9 +155,13 @@ impl WorkerContext {
         if self.thread.is_replaced() {
             return None;
         }
+
+        // The start of a thread can fail, so it comes before this one gives anything up.
         let (stats, successor) = match self.start_successor() {
             Ok(successor) => successor,
             Err(error) => {
+                // The script tries again at its next checkpoints, so only the first failure is
+                // logged.
                 if !self.thread.has_failed.replace(true) {
                     warn!(
                         "clients of thread {} wait for a script: {error}",
@@ -167,11 +171,13 @@ impl WorkerContext {
                 return None;
             }
         };
+
         let queue = self.thread.queue.take()?;
         self.thread.is_replaced.set(true);
         self.thread.end_background_tasks();
         *self.stats.borrow_mut() = Arc::clone(&stats);
         self.upstreams.close_shared();
+
         let inherited = InheritedState {
             connections: self.take_connections(),
             ending_subscriptions: self.ending_subscriptions.take(),
@@ -182,6 +188,7 @@ impl WorkerContext {
             self.index,
             counted(inherited.connections.len() as u64, "connection")
         );
+
         let config = WorkerConfig {
             index: self.index,
             hub: Arc::clone(&self.hub),

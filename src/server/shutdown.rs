@@ -55,6 +55,7 @@ pub fn handle_signals(hub: &Arc<Hub>, on_hangup: impl Fn() + Send + 'static) -> 
     // process.
     drop(signal(SignalKind::from_raw(Signal::XFSZ.as_raw()))?);
     drop(inside);
+
     let hub = Arc::clone(hub);
     thread::Builder::new()
         .name("larder-signals".to_owned())
@@ -71,11 +72,13 @@ pub fn handle_signals(hub: &Arc<Hub>, on_hangup: impl Fn() + Send + 'static) -> 
                             continue;
                         }
                     };
+
                     let now_ns = hub.clock.mono_ns();
                     let is_stopping = hub.shutdown_signal.requested().is_some();
                     let save = hub.persistence.status().save.clone();
                     // After a snapshot has succeeded, a refused signal belongs to an earlier fault.
                     let cannot_save = save.error.is_some() && save.successes == saves_at_first;
+
                     match first_ns.filter(|_| is_stopping || cannot_save) {
                         None => {
                             first_ns = Some(now_ns);
@@ -84,6 +87,8 @@ pub fn handle_signals(hub: &Arc<Hub>, on_hangup: impl Fn() + Send + 'static) -> 
                         }
                         Some(first_ns) if now_ns.saturating_sub(first_ns) < SAME_SIGNAL_NS => {}
                         Some(_) if !is_stopping => {
+                            // The first signal was refused because the save failed. This one
+                            // bypasses `Hub::request_shutdown`, which could refuse it again.
                             first_ns = Some(now_ns);
                             hub.shutdown_signal.request(ShutdownMode::Graceful, name);
                         }
@@ -108,8 +113,10 @@ pub async fn leave_cluster(hub: &Hub) {
     {
         return;
     }
+
     let restarts = hub.returns_after_shutdown();
-    // A signal cannot be refused. The end of a whole cluster is no fault.
+    // A signal cannot be refused, so an obstacle to the drain only gets a warning. Without a
+    // successor the whole cluster ends, which is no fault.
     let view = hub.cluster.router.view();
     if !restarts
         && view.table.has_successor_for(view.node_id)
@@ -117,6 +124,7 @@ pub async fn leave_cluster(hub: &Hub) {
     {
         warn!("draining: {}", obstacle.reason);
     }
+
     let state = if restarts {
         MembershipState::Restarting
     } else {
@@ -127,6 +135,7 @@ pub async fn leave_cluster(hub: &Hub) {
         Ok(outcome) => outcome,
         Err(reason) => return warn!("shutting down without migrating the slots: {reason}"),
     };
+
     tokio::select! {
         biased;
         () = hub.shutdown_signal.wait_requested(ShutdownMode::Immediate) => {}
@@ -136,6 +145,8 @@ pub async fn leave_cluster(hub: &Hub) {
         // delayed.
         () = until_drain_stalls(hub) => {}
     }
+
+    // SHUTDOWN ABORT has withdrawn the request, so the node must stay in the cluster.
     if hub.shutdown_signal.requested().is_none()
         && let Err(reason) = hub.cluster.request(AdminRequest::Undrain(None))
     {
@@ -169,9 +180,11 @@ pub async fn drain(hub: &Hub) -> bool {
         }
     });
     drop(drained.await);
+
     if !hub.shutdown_signal.commit() {
         return false;
     }
+
     let remaining = hub.clients.connected();
     if remaining > 0 {
         info!(

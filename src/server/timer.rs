@@ -55,9 +55,11 @@ pub(crate) fn run(
             hub.process.resident.tick(&hub.keyspace);
             hub.record_floods(false);
         }
+
         hub.stats
             .rates
             .sample(UnixTime::from_millis(now_ms), || throughput(hub));
+
         // Replication, the load of a snapshot and maintenance change the memory usage without any
         // worker.
         let memory = (
@@ -72,6 +74,7 @@ pub(crate) fn run(
             let due_ms = rest_end_ms.min(maintenance::next_expiry_ms(&hub.keyspace));
             pause_ms = due_ms.saturating_sub(now_ms).clamp(TICK_MS, IDLE_TICK_MS);
         }
+
         if resumed.recv_timeout(Duration::from_millis(pause_ms))
             == Err(RecvTimeoutError::Disconnected)
         {

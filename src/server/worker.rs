@@ -123,6 +123,7 @@ pub(crate) async fn serve(mut config: WorkerConfig) {
     let mut stop = config.stop.clone();
     let inherited = mem::take(&mut config.inherited.connections);
     let context = WorkerContext::new(config);
+
     // PURGE uses upstreams also on a node without a gateway.
     if context.hub.cluster.is_enabled() {
         let context = Rc::clone(&context);
@@ -131,6 +132,7 @@ pub(crate) async fn serve(mut config: WorkerConfig) {
             larder_gateway::maintain(&context.upstreams, receives_invalidations).await
         });
     }
+
     let thread = &context.thread;
     thread.spawn_background(run_client_checks(Rc::clone(&context)));
     thread.spawn_background(run_maintenance(Rc::clone(&context)));
@@ -142,10 +144,12 @@ pub(crate) async fn serve(mut config: WorkerConfig) {
     }
     thread.spawn_background(run_rounds(Rc::clone(&context)));
     thread.spawn_background(run_wake_queue(Rc::clone(&context)));
+
     for handoff in inherited {
         context.start_connection(handoff);
     }
     thread.spawn_background(accept_connections(Rc::clone(&context)));
+
     tokio::select! {
         // An error means that the sender is gone. The worker must stop then, too.
         _ = stop.wait_for(|stopped| *stopped) => {}
@@ -202,11 +206,13 @@ impl WorkerContext {
             client: Arc::clone(&client),
             has_moved: false,
         };
+
         let has_changed_worker = client.worker.swap(self.index, Ordering::Relaxed) != self.index;
         self.stats
             .borrow()
             .connections_moved_in
             .add(u64::from(has_changed_worker));
+
         let connection = match (ClientSocket::register(socket), origin) {
             (Ok(socket), HandoffOrigin::Accepted(listener_kind, fence)) => {
                 self.stats.borrow().connections_opened.add(1);
@@ -225,6 +231,7 @@ impl WorkerContext {
                 return;
             }
         };
+
         let slot = ConnectionSlot::new(
             connection,
             has_changed_worker.then(|| self.hub.clock.mono_ns()),
@@ -262,6 +269,7 @@ impl WorkerContext {
         let timeout = Duration::from_secs(config.timeout);
         let auth_timeout = Duration::from_secs(config.auth_timeout);
         let limits = &config.client_output_buffer_limit;
+
         let mut connections = self.connections.borrow_mut();
         let mut due = UnixTime::MAX;
         for _ in 0..count.min(connections.len()) {
@@ -271,6 +279,7 @@ impl WorkerContext {
             let Some(slot) = entry.upgrade() else {
                 continue;
             };
+
             let client = &slot.client;
             let idle = client.idle_time(now);
             let may_be_idle = client.has(
@@ -282,6 +291,7 @@ impl WorkerContext {
             let must_log_in =
                 !auth_timeout.is_zero() && (needs_password || client.has(flag::HANDSHAKE));
             let is_late = must_log_in && now > client.connected_at + auth_timeout;
+
             self.hub.count_client_memory(client, &config);
             if is_late {
                 self.hub.audit(
@@ -301,6 +311,7 @@ impl WorkerContext {
             ) {
                 client.kill_for_output_limit();
             }
+
             if client.has(flag::CLOSING) || client.unsent_bytes() > 0 {
                 due = now;
             }
@@ -328,11 +339,13 @@ async fn run_client_checks(context: Rc<WorkerContext>) {
             let _ = context.thread.resumed.try_send(());
             balancer = Balancer::new(&context);
         }
+
         context.thread.is_active.set(false);
         let mut rest = Rest {
             until_ms: u64::MAX,
             config_version: hub.config.version(),
         };
+
         // The list shrinks as closed connections leave it. A share of the remainder would never
         // reach its end, and the worker would rest without knowing the deadlines there.
         let count = context
@@ -349,6 +362,7 @@ async fn run_client_checks(context: Rc<WorkerContext>) {
             );
             context.end_remaining_subscriptions().await;
         }
+
         balancer.balance(&context);
         if !context.thread.is_active.get() && hub.clock.wall_ms() < rest.until_ms {
             context.rest(rest).await;
@@ -402,11 +416,13 @@ async fn run_maintenance(context: Rc<WorkerContext>) {
                 may_remove,
             );
             hub.finish_maintenance(context.index, now);
+
             let elapsed_ns = hub.clock.mono_ns().saturating_sub(started_ns);
             let threshold_ms = hub.config.load().latency_monitor_threshold;
             hub.stats
                 .latency
                 .record("expire-cycle", threshold_ms, elapsed_ns, now);
+
             match pause_ms {
                 None => break,
                 // The runtime polls the sockets in between.

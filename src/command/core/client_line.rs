@@ -28,6 +28,7 @@ pub(crate) fn client_line(
     let unsent = output + outbox;
     let queued = read(&client.queued_bytes);
     let total = CONNECTION_BYTES + size_of::<Client>() + client.memory_bytes();
+
     let last = client.last_command.load(Ordering::Relaxed);
     let command = match (running, last) {
         (Some(command), _) => command.full_name.as_str(),
@@ -38,6 +39,7 @@ pub(crate) fn client_line(
             .map_or("NULL", |entry| entry.full_name.as_str()),
     };
     let events = if unsent > 0 { "rw" } else { "r" };
+
     format!(
         "id={} addr={} laddr={} fd={} name={} age={age_s} idle={idle_s} flags={} db={} sub={} psub={} ssub={} \
          multi={} watch={} qbuf={query} qbuf-free={query_free} argv-mem=0 multi-mem={queued} rbs=0 rbp=0 obl=0 \

@@ -76,6 +76,7 @@ struct KeyRange {
 fn key_range(rule: &KeySpec, args: Args<'_>) -> Option<KeyRange> {
     let begin = search_start(rule.begin_search, args)?;
     let count = i64::try_from(args.len()).ok()?;
+
     let (first, last, step) = match rule.find_keys {
         FindKeys::Range {
             last_key,
@@ -98,7 +99,8 @@ fn key_range(rule: &KeySpec, args: Args<'_>) -> Option<KeyRange> {
         } => {
             let at = usize::try_from(begin + i64::from(key_num_index)).ok()?;
             let keys = parse_i64(args.get(at)?)?;
-            // Also keeps the product below from overflowing.
+            // The number comes from the client. Its bound also keeps the product below from
+            // overflowing.
             if !(1..=count).contains(&keys) {
                 return None;
             }
@@ -107,6 +109,7 @@ fn key_range(rule: &KeySpec, args: Args<'_>) -> Option<KeyRange> {
         }
         FindKeys::Unknown => return None,
     };
+
     (0 < first && first <= last && last < count).then_some(KeyRange {
         first: usize::try_from(first).ok()?,
         last: usize::try_from(last).ok()?,

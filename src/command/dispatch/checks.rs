@@ -159,7 +159,7 @@ fn make_room_for_large(
     command: &Command,
     args: Args<'_>,
 ) -> Result<(), AdmitError> {
-    // A refusal would lose a write of the primary.
+    // An internal session applies the writes of a primary, and a refusal would lose one.
     let element_bytes = if session.is_internal() {
         0
     } else {

@@ -270,7 +270,7 @@ fn queue(
         ));
     }
 
-    // A refusal would lose a write of the primary.
+    // An internal session applies the writes of a primary, and a refusal would lose one.
     if added_bytes > READ_BYTES && !is_internal {
         // Only a write may evict more keys than those that give way to its request.
         let keyspace = &worker.hub.keyspace;

@@ -42,6 +42,7 @@ pub(crate) fn check(
     let queued = queue
         .iter()
         .map(|(command, args)| (command.spec, args.as_args()));
+
     // The gateway holds its commands until the node has loaded its keys and joined (`joining`).
     let is_held = session.via_gateway() && hub.persistence.has(Restriction::Joining);
     let mut must_wait = false;
@@ -52,12 +53,16 @@ pub(crate) fn check(
             if uses_data(spec) {
                 check_not_refused(hub)?;
             }
+            // The load retires the restart file only at its end, but this write may change a key
+            // before that.
             if spec.has(WRITE) && hub.persistence.has(Restriction::Loading) {
                 hub.retire_restart_file();
             }
         }
         must_wait |= waits_for_snapshot(hub, db, spec, args);
     }
+
+    // Inside MULTI the command is only queued, and its EXEC waits instead.
     if !must_wait || session.transaction.is_some() && !is_exec {
         return Ok(());
     }
@@ -109,6 +114,7 @@ fn check_loaded(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> Result<(),
     if hub.cluster.is_enabled() {
         return Err(Error::ClusterDown);
     }
+
     let has_hidden_keys = spec.script.is_some()
         || spec
             .hidden_keys
@@ -122,6 +128,7 @@ fn check_loaded(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> Result<(),
     };
     let is_missing =
         |key: &Key<'_>| !(hub.persistence.is_loaded(key.slot) || spec.has(READONLY) && exists(key));
+
     if !spec.has_keys() || has_hidden_keys || any_key(hub, db, spec, args, is_missing) {
         return Err(Error::Loading);
     }

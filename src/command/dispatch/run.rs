@@ -279,6 +279,7 @@ pub fn feed_monitors_forwarded(worker: &mut WorkerLocal, session: &Session, args
         .resolve(args)
         .ok()
         .map(|command| (command, args));
+
     for (command, args) in queued
         .map(|(command, args)| (*command, args.as_args()))
         .chain(request)

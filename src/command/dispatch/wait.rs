@@ -71,6 +71,7 @@ pub(crate) fn block_client(cx: &mut Cx<'_>, wait: WaitRequest<'_>) -> Result<(),
         cx.retry = Some(RetryReason::Wait);
         return Err(Error::SlotNotServed);
     }
+
     // A retried command keeps its position in the queues and its deadline.
     let (ticket, deadline_ms) = match cx.session.queue_ticket.take() {
         Some((ticket, deadline_ms)) => (Some(ticket), deadline_ms),
@@ -80,6 +81,7 @@ pub(crate) fn block_client(cx: &mut Cx<'_>, wait: WaitRequest<'_>) -> Result<(),
                 .map(|timeout_ms| cx.now_ms.saturating_add(timeout_ms)),
         ),
     };
+
     // A client whose command runs again is still in its queues. A primary sends no command that
     // blocks, and if one does all the same, nothing could resume it.
     let skips_queues = cx.session.run_mode == RunMode::Rerun || cx.session.is_internal();
@@ -124,6 +126,7 @@ pub(crate) fn wait_for_fill(
     if cx.data.keeps_locks || cx.session.is_internal() {
         return Ok(FillOutcome::Unawaited);
     }
+
     if let Some(link) = cx.session.link() {
         // Only a gateway that names its client expects a provisional reply.
         if link.client.is_some() {
@@ -136,6 +139,8 @@ pub(crate) fn wait_for_fill(
             return Ok(FillOutcome::Unawaited);
         }
     }
+
+    // The read runs again at each recheck, so the deadline of its first attempt counts.
     let first_deadline_ms = cx
         .session
         .queue_ticket
@@ -144,6 +149,7 @@ pub(crate) fn wait_for_fill(
     if deadline_ms <= cx.now_ms {
         return Ok(FillOutcome::Unawaited);
     }
+
     let on_timeout = TimeoutReply::Null;
     block_client(
         cx,

@@ -45,6 +45,7 @@ impl Connection {
         let Some(wait) = wait else { return };
         let Some((entry, slot)) = command else { return };
         let Some(waiter) = wait.waiter else { return };
+
         let placeholder = Session::new(Arc::clone(&self.guard.client), false);
         let own_reply = self.late_reply(worker.state.config(), reply.proto());
         let parked = Box::new(ParkedCommand {
@@ -56,6 +57,9 @@ impl Connection {
             on_timeout: wait.on_timeout,
         });
         worker.hub.clients.set_blocked(&self.guard.client, true);
+
+        // A key may have changed since the command joined its queues. The waiter then hands the
+        // request back, and `poll_blocked` runs it again.
         let retry = waiter
             .park(parked)
             .err()
@@ -63,6 +67,7 @@ impl Connection {
         if retry.is_some() {
             blocking::leave_queues(&worker.hub, &waiter);
         }
+
         let mut blocked = BlockedRequest {
             waiter,
             deadline_ms: wait.deadline_ms,
@@ -82,6 +87,7 @@ impl Connection {
         let Some((entry, slot)) = worker.state.waiting_command.take() else {
             return;
         };
+
         let waiter = Waiter::for_offload(&self.guard.client);
         let placeholder = Session::new(Arc::clone(&self.guard.client), false);
         let own_reply = self.late_reply(worker.state.config(), reply.proto());
@@ -93,6 +99,7 @@ impl Connection {
             slot,
             on_timeout: TimeoutReply::Null,
         });
+
         // No other thread knows the waiter yet, so it cannot have missed a wake-up.
         if waiter.park(parked).is_ok() && worker.hub.scripting.running.offload(Arc::clone(&waiter))
         {
@@ -100,6 +107,7 @@ impl Connection {
             self.movable.blocked = Some(BlockedRequest::offloaded(waiter));
             return;
         }
+
         if let WaitState::Waiting(parked) = waiter.take_state()
             && let Ok(parked) = parked.downcast::<ParkedCommand>()
         {
@@ -122,19 +130,24 @@ impl Connection {
         let Some(blocked) = &mut self.movable.blocked else {
             return NextStep::Continue;
         };
+
         if let Some(parked) = blocked.retry.take() {
             self.retry_request(cx, scratch, *parked);
             return NextStep::Continue;
         }
+
         let mut result = blocked.waiter.take_result();
         if result.is_none()
             && let Some(reason) = blocked.poll_end(cx, has_input)
         {
+            // Another thread may have ended the wait since `take_result`, and then its result
+            // counts.
             result = match blocked.waiter.take_state() {
                 WaitState::Waiting(parked) => Some(WaitState::Unblocked(parked, reason)),
                 other => Some(other),
             };
         }
+
         match result {
             Some(WaitState::Served(parked)) => self.unblock(cx, scratch, parked.downcast().ok()),
             Some(WaitState::Unblocked(parked, reason)) => {
@@ -172,6 +185,7 @@ impl Connection {
             blocked.deadline_ms = Some(0);
             return self.retry_request(cx, scratch, *parked);
         }
+
         // Without a lease the reply could not leave, and the connection might close. The command
         // waits for the lease instead, and can still get an error.
         let is_held = parked.slot.is_some() && !scratch.worker.is_leased();
@@ -181,6 +195,7 @@ impl Connection {
             UnblockReason::Error => parked.reply.error(&Error::Unblocked),
             UnblockReason::Retry => return self.retry_request(cx, scratch, *parked),
         }
+
         record_timeout(
             &mut scratch.worker,
             parked.command,
@@ -201,6 +216,7 @@ impl Connection {
             self.movable.state = ConnectionState::Aborted;
             return;
         };
+
         reserve(
             &scratch.worker.hub,
             &mut parked.session,
@@ -209,10 +225,12 @@ impl Connection {
             parked.args.as_args(),
             parked.slot,
         );
+
         let ParkedCommand { session, reply, .. } = *parked;
         self.movable.session = session;
         self.movable.session.caching.has_override = false;
         self.guard.client.commands.add(1);
+
         match self.movable.session.reply_mode {
             ReplyMode::On => self.append_late_reply(scratch, reply),
             ReplyMode::Skip => self.movable.session.reply_mode = ReplyMode::On,
@@ -231,6 +249,7 @@ impl Connection {
         let Some(blocked) = self.movable.blocked.take() else {
             return;
         };
+
         scratch
             .worker
             .hub
@@ -239,6 +258,7 @@ impl Connection {
         scratch.worker.refresh_now();
         self.movable.session = parked.session;
         self.movable.session.queue_ticket = Some((blocked.waiter.ticket, blocked.deadline_ms));
+
         let mut reply = self.late_reply(scratch.worker.state.config(), parked.reply.proto());
         match execute(
             &mut scratch.worker,
@@ -322,6 +342,7 @@ impl Connection {
         scratch
             .worker
             .hold_replies_without_lease(&mut self.movable.session);
+
         let reply = self.movable.unsent.as_deref().unwrap_or(&scratch.output);
         hold(
             &mut self.movable.held,
@@ -329,6 +350,7 @@ impl Connection {
             None,
             reply,
         );
+
         let reply_bytes = self
             .movable
             .unsent
@@ -339,6 +361,7 @@ impl Connection {
         let limits = &scratch.worker.state.config().client_output_buffer_limit;
         let hard_bytes = self.guard.client.output_limit(limits).hard_bytes;
         self.check_output(&scratch.worker, reply_bytes, hard_bytes);
+
         match self.movable.session.closing {
             None => {}
             Some(Closing::AfterReply) => self.movable.state = ConnectionState::Closing,

@@ -359,6 +359,8 @@ impl Connection {
             (CommandOutcome::Done, None) => backpressure::keep_link_open(reply, link_mark),
             (CommandOutcome::Blocked, _) => {
                 let args = args.to_owned();
+                // Only the session knows whether the earlier replies wait for replicas, and it is
+                // about to be parked. So they are held first.
                 hold(
                     &mut self.movable.held,
                     &mut self.movable.session,

@@ -30,6 +30,7 @@ impl Connection {
             return;
         };
         pipeline.set_leaving(is_leaving);
+
         let Scratch { worker, output, .. } = scratch;
         let reply = reply_buffer(&mut self.movable.unsent, output, self.movable.protocol);
         let start = reply.mark();
@@ -45,6 +46,7 @@ impl Connection {
             Some(start),
             reply,
         );
+
         if pipeline.must_close() && self.movable.state == ConnectionState::Open {
             self.movable.state = ConnectionState::Closing;
         }
@@ -52,9 +54,11 @@ impl Connection {
             self.movable.state = ConnectionState::Aborted;
             scratch.output = Reply::default();
         }
+
         if !pipeline.has_pending() && !self.guard.client.has(flag::GATEWAY) {
             self.pipeline = None;
         }
+
         if self.movable.unsent.is_none()
             && self.movable.state != ConnectionState::Aborted
             && !scratch.output.is_empty()

@@ -194,9 +194,12 @@ impl Connection {
     /// closed.
     fn into_handoff(mut self) -> Option<Handoff> {
         let context = Rc::clone(&self.guard.context);
+        // The batch and the pipeline's upstreams belong to this thread, so the connection takes its
+        // input and its replies out of them.
         if let Some(batched) = self.batched.take() {
             self.buffer_input(&context.batch.take(batched));
         }
+
         if let Some(mut pipeline) = self.pipeline.take()
             && pipeline.has_pending()
         {
@@ -214,6 +217,7 @@ impl Connection {
             }
             self.movable.unsent = Some(replies).filter(|replies| !replies.is_empty());
         }
+
         let Self {
             socket,
             mut movable,
@@ -232,10 +236,13 @@ impl Connection {
                 return None;
             }
         };
+
+        // The client stays connected, so the drop of the guard must not unregister it.
         guard.has_moved = true;
         if let Some(blocked) = &mut movable.blocked {
             blocked.timer = None;
         }
+
         let moved = MovedConnection {
             movable,
             is_paused: self.pause.is_some(),

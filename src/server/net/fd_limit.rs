@@ -27,6 +27,7 @@ pub(crate) fn ensure_limit(hub: &Arc<Hub>) -> anyhow::Result<()> {
         };
     let reserved = DESCRIPTORS_RESERVED + DESCRIPTORS_PER_RUNTIME * runtimes;
     let wanted = hub.config.load().maxclients;
+
     // Links and viewers of the page come on top of the clients, as far as the system allows.
     let links = if hub.cluster.is_enabled() {
         GATEWAY_LINKS_MAX as u64
@@ -37,6 +38,7 @@ pub(crate) fn ensure_limit(hub: &Arc<Hub>) -> anyhow::Result<()> {
         wanted.saturating_add(links + HTTP_CONNECTIONS_MAX as u64),
         reserved,
     );
+
     if possible == 0 {
         bail!(
             "the limit of open files is too low for any client; raise it above {reserved} (ulimit -n)"
@@ -51,6 +53,7 @@ pub(crate) fn ensure_limit(hub: &Arc<Hub>) -> anyhow::Result<()> {
             .set(&[(b"maxclients", lowered.as_bytes())])
             .with_context(|| format!("cannot lower maxclients to {lowered}"))?;
     }
+
     hub.config.on_change(Box::new(move |old: &Config, new: &Config| {
         let is_raised = new.maxclients > old.maxclients;
         let possible = if is_raised { raise_limit(new.maxclients, reserved) } else { u64::MAX };

@@ -33,7 +33,8 @@ impl Acceptor {
 
     async fn admit_link(&mut self, link: Link) {
         let fence = self.hub.cluster.fences.of_link(link.node);
-        // The handshake refuses a dead process, but this one may have been declared dead since.
+        // The handshake refuses a dead process, but this one may have been declared dead since. The
+        // fence is taken first, so that any later declaration closes it.
         if self
             .hub
             .cluster
@@ -44,6 +45,7 @@ impl Acceptor {
         {
             return;
         }
+
         let worker = self.least_loaded();
         let mut new = NewClient {
             worker,
@@ -60,6 +62,7 @@ impl Acceptor {
             new.local = local.to_string();
             new.descriptor = socket.as_raw_fd();
         }
+
         let limit = (self.hub.config.load().maxclients as usize).saturating_add(GATEWAY_LINKS_MAX);
         let Some(client) = self.hub.clients.register(new, limit) else {
             self.hub.stats.accept_thread.connections_rejected.add(1);
@@ -70,6 +73,7 @@ impl Acceptor {
             LINK_NAME.clone_into(&mut labels.name);
             LINK_USER.clone_into(&mut labels.user);
         });
+
         let socket = AcceptedSocket::Link(LinkSocket::new(link));
         let origin = HandoffOrigin::Link(fence);
         self.send_to_worker(

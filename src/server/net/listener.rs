@@ -139,6 +139,7 @@ fn bind_optional_ports(config: &Config, bound: &mut Vec<BoundListener>) -> anyho
             bound.push(BoundListener::External(listener, local));
         }
     }
+
     let loopback = BindAddress {
         ip: Ipv4Addr::LOCALHOST.into(),
         optional: false,
@@ -180,6 +181,7 @@ pub(crate) fn rebind(
             backlog,
         )?);
     }
+
     if !config.unixsocket.is_empty() {
         bound.push(bind_unix(
             Path::new(&config.unixsocket),

@@ -36,6 +36,7 @@ impl Hold {
         let waited = now.since(self.since);
         let location = self.target.slot().map(|slot| router.locate(&view, slot));
         let is_serving = router.is_leased(hub.clock.boot_time());
+
         let error = match location {
             Some(SlotLocation::Unplaced) => Error::DatabaseNotPlaced,
             Some(SlotLocation::Paused | SlotLocation::Local) if is_serving => {
@@ -51,6 +52,7 @@ impl Hold {
                 return Err(self.error(hub, &view));
             }
         };
+
         // A migration or a placement is no outage, and must cause no error whatever the timeout.
         if waited < timeout.max(MIGRATION_PAUSE_MAX) {
             Ok(())
@@ -65,6 +67,7 @@ impl Hold {
             Some(slot) => format!("Database {}", slot.database()),
             None => "The command".to_owned(),
         };
+
         let is_starting =
             hub.persistence.has(Restriction::Loading) || hub.persistence.has(Restriction::Joining);
         let has_lease = hub.cluster.router.is_leased(hub.clock.boot_time());
@@ -97,6 +100,7 @@ impl Hold {
                 format!("node {}, which {state}", member.name)
             }
         };
+
         Error::HoldEnded(format!(
             "CLUSTERDOWN {subject} waits for {awaited}; see larder cluster status"
         ))

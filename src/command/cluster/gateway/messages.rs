@@ -18,6 +18,7 @@ pub fn handle_message(hub: &Hub, session: &mut Session, reply: &mut Reply, args:
     let Some(message) = LinkMessage::decode(args) else {
         return false;
     };
+
     match message {
         LinkMessage::Open { node } => {
             if node != hub.cluster.router.view().node_id
@@ -60,6 +61,7 @@ pub fn handle_message(hub: &Hub, session: &mut Session, reply: &mut Reply, args:
                 ranges.map(|text| Box::new(parse_ranges(text.as_bytes()).unwrap_or_default()));
         }
     }
+
     reply.ok();
     true
 }

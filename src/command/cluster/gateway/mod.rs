@@ -69,8 +69,10 @@ pub(crate) fn admit(
         GatewayRule::Rejected => return Err(Error::err(covers_one_node(&command.full_name)).into()),
         _ => {}
     }
+
     let rule = command.spec.multi;
     if let Some(transaction) = &session.transaction {
+        // The node of a transaction depends on all its commands, so only EXEC is routed.
         if rule == MultiRule::Queue {
             check_keys(worker, session, command, args)?;
             return admit_queued(session.db, command, args);
@@ -81,6 +83,7 @@ pub(crate) fn admit(
     } else if rule == MultiRule::Exec {
         return Ok(None);
     }
+
     if session.has_pending_writes() && follows_writes(worker, session, command, args) {
         return Err(AdmitError::Retry);
     }
@@ -88,10 +91,12 @@ pub(crate) fn admit(
     if rule == MultiRule::Exec && session.remote_watched_slot().is_some() {
         hold_without_lease(worker, session)?;
     }
+
     // A later check rejects commands that a subscriber may not send.
     if command.spec.changes_subscriptions() || session.subscriber_only() {
         return Ok(None);
     }
+
     let slot = match data_scope(worker, session, command, args) {
         Ok(DataScope::Slot(slot)) => slot,
         Ok(DataScope::Nothing | DataScope::Node) if concerns_all_nodes(command, args) => {
@@ -121,6 +126,7 @@ pub(crate) fn admit(
         }
         Err(_) => return Err(Error::GatewayCrossSlot.into()),
     };
+
     if matches!(rule, MultiRule::Exec | MultiRule::Watch) {
         if watched_slot(session).is_some_and(|watched| watched != slot) {
             return Err(Error::GatewayCrossSlot.into());
@@ -129,6 +135,7 @@ pub(crate) fn admit(
             return Err(AdmitError::Remote(Some(slot)));
         }
     }
+
     match command.spec.gateway {
         GatewayRule::TwoSlots(rule) if names_other_database(rule, args, session.db) => {
             Err(AdmitError::Remote(None))
@@ -242,6 +249,7 @@ fn admit_queued(db: usize, command: &Command, args: Args<'_>) -> Result<Option<S
     {
         return Err(Error::KeyToOtherNode.into());
     }
+
     if db != 0 && (spec.whole_database || spec.follows_database) {
         return Ok(None);
     }
@@ -250,6 +258,7 @@ fn admit_queued(db: usize, command: &Command, args: Args<'_>) -> Result<Option<S
     {
         return Ok(None);
     }
+
     if spec.covers_database() {
         return Err(needs_one_node(command, "transaction").into());
     }

@@ -368,6 +368,7 @@ impl SpecBuilder {
             Some(group) => row.group = group,
             None => panic!("a spec needs .group(…)"),
         }
+
         let (legacy, movable) = derive_legacy_keys(row.key_specs);
         row.legacy_keys = legacy;
         assert!(
@@ -379,6 +380,8 @@ impl SpecBuilder {
         }
         row.single_key = derive_single_key(row.key_specs);
         row.all_keys = derive_all_keys(row.key_specs);
+
+        // The audit rule depends on the categories, so they are derived first.
         row.categories |= derive_categories(&row, self.exact_categories);
         row.all_shards |= matches!(row.group, CommandGroup::Server | CommandGroup::Cluster);
         row.multi = multi_rule(&row, self.multi);
@@ -387,6 +390,7 @@ impl SpecBuilder {
         if row.has(NO_AUTH) {
             row.sentinel = SentinelRule::Discovery;
         }
+
         check_rules(&row);
         row
     }
@@ -538,12 +542,14 @@ const fn derive_legacy_keys(specs: &[KeySpec]) -> (LegacyKeys, bool) {
         let last = absolute(first, last_key);
         return (LegacyKeys { first, last, step }, specs[0].has(INCOMPLETE));
     }
+
     let mut movable = false;
     let mut joined = NO_LEGACY_KEYS;
     let mut at = 0;
     while at < specs.len() {
         let spec = &specs[at];
         at += 1;
+
         let BeginSearch::Index(first) = spec.begin_search else {
             movable = true;
             continue;
@@ -559,6 +565,7 @@ const fn derive_legacy_keys(specs: &[KeySpec]) -> (LegacyKeys, bool) {
             movable = true;
             continue;
         }
+
         movable |= spec.has(INCOMPLETE);
         if joined.step == 0 {
             joined.first = first;
@@ -612,6 +619,7 @@ const fn derive_categories(row: &Spec, exact: bool) -> Categories {
     if !exact && row.handler.is_some() {
         found |= row.group.category();
     }
+
     if row.has(WRITE) {
         found |= category::WRITE;
     }
@@ -630,6 +638,7 @@ const fn derive_categories(row: &Spec, exact: bool) -> Categories {
     if row.has(BLOCKING) {
         found |= category::BLOCKING;
     }
+
     if found & category::FAST == 0 {
         found |= category::SLOW;
     }
