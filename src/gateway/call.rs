@@ -87,13 +87,13 @@ pub(crate) enum CallOutcome {
     /// effect is unknown.
     Lost,
     /// As `Lost`, but this node has given the link up. So the request may still run.
-    TimedOut,
+    MayStillRun,
 }
 
 impl CallOutcome {
     /// Whether the upstream failed after the request was sent.
     pub(crate) fn is_unknown(&self) -> bool {
-        matches!(self, Self::Lost | Self::TimedOut)
+        matches!(self, Self::Lost | Self::MayStillRun)
     }
 }
 

@@ -17,7 +17,7 @@ pub enum Failure {
     /// It may have run, and will not run later.
     Lost,
     /// It may have run, or may still be waiting at a node that is alive.
-    TimedOut,
+    MayStillRun,
 }
 
 /// What a second run of a request would do.
@@ -60,16 +60,16 @@ pub enum Action {
 
 /// The table. `tests/cluster/model/retries.rs` explores it.
 pub fn action(failure: Failure, class: RequestClass) -> Action {
-    use Failure::{Busy, Lost, Moved, NotServed, TimedOut};
+    use Failure::{Busy, Lost, MayStillRun, Moved, NotServed};
     use RequestClass::{AllSlots, BlockedWrite, IdempotentWrite, Unrepeatable, Watched};
     match (failure, class) {
-        (Lost | TimedOut, Unrepeatable | Watched { writes: true }) => Action::Close,
+        (Lost | MayStillRun, Unrepeatable | Watched { writes: true }) => Action::Close,
         // The first attempt could run after the second one, and after the client's next writes.
-        (TimedOut, IdempotentWrite | BlockedWrite) => Action::Close,
+        (MayStillRun, IdempotentWrite | BlockedWrite) => Action::Close,
         (_, Watched { .. }) => Action::AbortTransaction,
         (Moved(owner), _) => Action::Redirect(owner),
         (Busy, _) => Action::AwaitScript,
-        (NotServed | Lost | TimedOut, AllSlots) => Action::NextRound,
-        (NotServed | Lost | TimedOut, _) => Action::Hold,
+        (NotServed | Lost | MayStillRun, AllSlots) => Action::NextRound,
+        (NotServed | Lost | MayStillRun, _) => Action::Hold,
     }
 }

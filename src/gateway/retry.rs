@@ -56,7 +56,7 @@ impl RetryPolicy<'_> {
             }
             CallOutcome::Refused(Refusal::SlotBusy) => Failure::Busy,
             CallOutcome::Lost => Failure::Lost,
-            CallOutcome::TimedOut => Failure::TimedOut,
+            CallOutcome::MayStillRun => Failure::MayStillRun,
             _ => Failure::NotServed,
         };
 

@@ -327,7 +327,7 @@ async fn result(call: &UpstreamCall) -> Result<PartReply, StepError> {
             Err(StepError::Failed(reply.to_vec()))
         }
         CallOutcome::Reply(reply) => Ok(reply),
-        CallOutcome::Lost | CallOutcome::TimedOut => Err(StepError::Lost),
+        CallOutcome::Lost | CallOutcome::MayStillRun => Err(StepError::Lost),
         CallOutcome::Refused(Refusal::ClusterDown) | CallOutcome::Unsent => Err(StepError::Outage),
         CallOutcome::Refused(_) | CallOutcome::Pending => Err(StepError::Retry),
     }

@@ -44,13 +44,13 @@ impl Consensus {
         }
 
         let raft = self.raft();
-        let is_leaders = message.request.is_from_leader();
+        let is_from_leader = message.request.is_from_leader();
         let leadership = message.request.leadership();
 
         // The contact is recorded before openraft sees the message, and `vote_reply` reads it after
         // openraft has voted. So no vote misses a contact (rule R4).
         let contacts = &self.shared.leader_contacts;
-        if is_leaders {
+        if is_from_leader {
             contacts.record(leadership);
         }
         let vote_reply = |response| RaftReply::Vote {
@@ -79,7 +79,7 @@ impl Consensus {
                     .with_rng_seed(raft.install_full_snapshot(vote, snapshot))
                     .await;
                 return self.note_leader_message(
-                    is_leaders,
+                    is_from_leader,
                     installed
                         .map(RaftReply::Snapshot)
                         .map_err(|error| error.to_string()),
@@ -95,20 +95,20 @@ impl Consensus {
             }
         };
 
-        self.note_leader_message(is_leaders, reply.map_err(|error| error.to_string()))
+        self.note_leader_message(is_from_leader, reply.map_err(|error| error.to_string()))
     }
 
     /// Notes a message of a leader, unless this node knows a later leader.
     fn note_leader_message(
         &self,
-        is_leaders: bool,
+        is_from_leader: bool,
         reply: Result<RaftReply, String>,
     ) -> Result<RaftReply, String> {
         let is_late = matches!(
             &reply,
             Err(_) | Ok(RaftReply::Append(Err(StreamAppendError::HigherVote(_))))
         );
-        if is_leaders && !is_late {
+        if is_from_leader && !is_late {
             self.shared.contact.notify_one();
         }
         reply

@@ -18,6 +18,10 @@ use larder_base::rng::Rng;
 use larder_base::rules::lookup::RuleSet;
 use larder_base::slot::Slot;
 
+/// The number for the only database that a shard of a cluster node has. Databases 1 to 15 have
+/// shards of their own, which take this number for theirs.
+pub const ONLY_DB: usize = 0;
+
 /// A shard's sparse slabs are emptied once its free cells exceed its used bytes divided by this: a
 /// little before they cease to count as available.
 const SPARSE_SHARE: usize = 72;

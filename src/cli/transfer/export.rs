@@ -71,9 +71,8 @@ struct Export<'a> {
     records: RecordBuffer,
     /// Slots that the file has.
     slots: SlotSet,
-    /// Whether the function libraries were written already. The export copies those of the first
-    /// node.
-    has_functions: bool,
+    /// Whether a node was read already. The export copies only the first one's function libraries.
+    has_read_node: bool,
     report: Report<'a>,
 }
 
@@ -108,7 +107,7 @@ fn write_file(
         writer,
         records: RecordBuffer::default(),
         slots: SlotSet::default(),
-        has_functions: false,
+        has_read_node: false,
         report,
     };
 
@@ -180,8 +179,8 @@ impl Export<'_> {
         let clock = Clock::system();
         let mut added = SlotSet::default();
         let mut timer = ProgressTimer::new(clock.wall_ms());
-        let is_first = !self.has_functions;
-        self.has_functions = true;
+        let is_first = !self.has_read_node;
+        self.has_read_node = true;
 
         link.request_snapshot()?;
         let copied = link.read_snapshot(|batch| {

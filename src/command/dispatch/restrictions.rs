@@ -44,10 +44,10 @@ pub(crate) fn check(
         .map(|(command, args)| (command.spec, args.as_args()));
 
     // The gateway holds its commands until the node has loaded its keys and joined (`joining`).
-    let is_held = session.via_gateway() && hub.persistence.has(Restriction::Joining);
+    let waits_for_join = session.via_gateway() && hub.persistence.has(Restriction::Joining);
     let mut must_wait = false;
     for (spec, args) in queued.chain([(command.spec, args)]) {
-        if !session.is_internal() && !is_held {
+        if !session.is_internal() && !waits_for_join {
             check_loaded(hub, db, spec, args)?;
             check_writable(hub, spec)?;
             if uses_data(spec) {

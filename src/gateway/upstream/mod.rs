@@ -497,7 +497,7 @@ impl Upstream {
             call.complete(if start >= sent {
                 CallOutcome::Unsent
             } else if may_still_run {
-                CallOutcome::TimedOut
+                CallOutcome::MayStillRun
             } else {
                 CallOutcome::Lost
             });

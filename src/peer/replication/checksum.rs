@@ -10,8 +10,8 @@ use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
 use larder_store::db::Db;
 use larder_store::index::ScanPosition;
+use larder_store::shard::ONLY_DB;
 use larder_store::transfer::digest::{CopyRepair, KEY_BYTES, SlotChecksum};
-use larder_store::transfer::dirty_keys::MIGRATION_DB;
 use larder_store::value::digest::of_bytes;
 
 /// Keys whose checksums begin under one hold of the shard's lock.
@@ -110,7 +110,7 @@ fn cost(hub: &Hub, slot: Slot) -> usize {
     keyspace
         .try_lock(keyspace.shard_map().shard_of(slot))
         .map_or(0, |mut shard| {
-            let db = shard.db(MIGRATION_DB);
+            let db = shard.db(ONLY_DB);
             db.slot_entries(number)
                 .max(db.plain_slot_bytes(number) / KEY_BYTES)
         })
@@ -169,7 +169,7 @@ pub(crate) async fn with_db<R>(hub: &Hub, slot: Slot, with: impl FnOnce(&mut Db)
             .keyspace
             .try_lock_for(hub.keyspace.shard_map().shard_of(slot), LOCK_WAIT)
         {
-            return with(shard.db(MIGRATION_DB));
+            return with(shard.db(ONLY_DB));
         }
         sleep(LOCK_WAIT).await;
     }

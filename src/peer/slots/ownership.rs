@@ -356,9 +356,9 @@ impl SlotOwnership {
 
         // The withheld slots are determined again below. Those that have another owner now were
         // given back.
-        let given_back =
+        let reassigned =
             std::mem::take(&mut state.withheld).without(&view.table.owned_slots(self.process.id));
-        self.apply(state, &given_back, LocalEvent::GiveBack);
+        self.apply(state, &reassigned, LocalEvent::GiveBack);
         let given_back = state
             .copies
             .states

@@ -188,9 +188,11 @@ impl Connection {
 
         // Without a lease the reply could not leave, and the connection might close. The command
         // waits for the lease instead, and can still get an error.
-        let is_held = parked.slot.is_some() && !scratch.worker.is_leased();
+        let lacks_lease = parked.slot.is_some() && !scratch.worker.is_leased();
         match reason {
-            UnblockReason::Timeout if is_held => return self.retry_request(cx, scratch, *parked),
+            UnblockReason::Timeout if lacks_lease => {
+                return self.retry_request(cx, scratch, *parked);
+            }
             UnblockReason::Timeout => parked.on_timeout.write(&mut parked.reply),
             UnblockReason::Error => parked.reply.error(&Error::Unblocked),
             UnblockReason::Retry => return self.retry_request(cx, scratch, *parked),

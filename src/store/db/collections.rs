@@ -288,8 +288,8 @@ impl Db {
 
         let cell = self.table.arena.cell(self.handle(found));
         let number = entry::object_number(cell);
-        let has_fields = T::TYPE == ValueType::Hash;
-        let fields_ms = if has_fields {
+        let is_hash = T::TYPE == ValueType::Hash;
+        let fields_ms = if is_hash {
             next_field_expiry_ms(&self.table, self.handle(found))
         } else {
             None
@@ -305,7 +305,7 @@ impl Db {
 
         // A removal finds the entry in the field expiry index and subtracts its size as they are
         // after the edit, so both are updated before it.
-        if has_fields
+        if is_hash
             && self
                 .field_expiry
                 .update(&self.table, found.handle, fields_ms, found.handle)
@@ -331,7 +331,7 @@ impl Db {
         }
 
         self.touch(found, now_ms);
-        if has_fields {
+        if is_hash {
             entry::set_raw(self.table.arena.cell_mut(found.handle));
             self.compressor.count_edit(before, after);
         }

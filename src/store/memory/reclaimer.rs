@@ -116,7 +116,7 @@ impl<'a> Reclaimer<'a> {
     ///
     /// # Errors
     /// It is, and no entry may be evicted.
-    pub fn before_change(self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
+    pub fn before_background_change(self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
         let budget = self.keyspace.ledger.budget();
         let wanted = if self.keyspace.evicts() {
             signed(wanted_bytes)
@@ -128,13 +128,13 @@ impl<'a> Reclaimer<'a> {
             .map(drop)
     }
 
-    /// As [`Self::before_change`], for keys that arrive in bulk. Until the timer drains them, no
+    /// As [`Self::before_background_change`], for keys that arrive in bulk. Until the timer drains them, no
     /// write evicts for them either.
     ///
     /// # Errors
-    /// As [`Self::before_change`].
+    /// As [`Self::before_background_change`].
     pub fn before_load(self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
-        self.before_change(wanted_bytes)?;
+        self.before_background_change(wanted_bytes)?;
         if self.keyspace.evicts() {
             self.keyspace.ledger.lend(signed(wanted_bytes));
         }

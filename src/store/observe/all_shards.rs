@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::keyspace::Keyspace;
-use crate::transfer::dirty_keys::MIGRATION_DB;
+use crate::shard::ONLY_DB;
 use larder_base::slot::{ALL_SLOTS_COUNT, Slot};
 
 /// Memory for the fill leases of a database, shared equally by the shards.
@@ -25,7 +25,7 @@ impl Keyspace {
     /// not see the deletions in between.
     pub fn forget_fill_leases(&self, is_lost: impl Fn(Slot) -> bool) {
         for number in 0..self.shards() {
-            if let Some(db) = self.lock(number).existing_db_mut(MIGRATION_DB)
+            if let Some(db) = self.lock(number).existing_db_mut(ONLY_DB)
                 && let Some(table) = db.fill_leases().table()
             {
                 let shard_map = self.shard_map().of_shard(number);

@@ -9,9 +9,6 @@ use std::collections::{HashSet, hash_set};
 
 use ahash::RandomState;
 
-/// The only logical database that a shard of a cluster node has. Databases 1 to 15 have shards of
-/// their own.
-pub const MIGRATION_DB: usize = 0;
 /// Default bound of one set's keys, including `KEY_OVERHEAD_BYTES` for each.
 pub(crate) const DIRTY_KEYS_MAX_BYTES: usize = 1024 * 1024;
 /// Concurrent sets on one database of one shard.

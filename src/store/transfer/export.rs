@@ -27,7 +27,8 @@ use crate::index::ScanPosition;
 use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::local_slot::LocalSlot;
-use crate::transfer::dirty_keys::{DIRTY_KEYS_MAX_BYTES, DirtyKeysId, MIGRATION_DB};
+use crate::shard::ONLY_DB;
+use crate::transfer::dirty_keys::{DIRTY_KEYS_MAX_BYTES, DirtyKeysId};
 use crate::transfer::log::{ATOMIC_BATCH_BYTES_MAX, SealCost};
 use crate::transfer::send_buffer::SendBuffer;
 use crate::value::Value;
@@ -123,7 +124,7 @@ impl SlotExport {
             let slot_count = shard_map.of_shard(shard).slots_per_shard();
             let set = keyspace
                 .lock(shard)
-                .db(MIGRATION_DB)
+                .db(ONLY_DB)
                 .observers_mut()
                 .open_dirty_keys(local_slots, slot_count, max_bytes);
             let Some(set) = set else {
@@ -150,7 +151,7 @@ impl SlotExport {
         if let Some(&(_, set)) = self.dirty_keys.iter().find(|(shard, _)| *shard == number) {
             keyspace
                 .lock(number)
-                .db(MIGRATION_DB)
+                .db(ONLY_DB)
                 .observers_mut()
                 .put_back_dirty_key(set, name);
         }
@@ -167,7 +168,7 @@ impl SlotExport {
                 };
                 let number = keyspace.shard_map().shard_of(slot);
                 let mut shard = keyspace.lock(number);
-                let db = shard.existing_db_mut(MIGRATION_DB);
+                let db = shard.existing_db_mut(ONLY_DB);
                 let next =
                     db.and_then(|db| db.encoder().export_step(slot, self.position, now_ms, out));
                 self.position = next.unwrap_or_default();
@@ -211,7 +212,7 @@ impl SlotExport {
 
         let key = keyspace.map_of(self.database).key(&name);
         let mut shard = keyspace.lock(key.shard);
-        let Some(db) = shard.existing_db_mut(MIGRATION_DB) else {
+        let Some(db) = shard.existing_db_mut(ONLY_DB) else {
             return Some(key.shard);
         };
 
@@ -278,7 +279,7 @@ impl SlotExport {
         let Some((name, &tracker)) = next else { return };
         self.last_checked = name.clone();
         let key = keyspace.map_of(self.database).key(&self.last_checked);
-        if let Some(db) = keyspace.lock(key.shard).existing_db_mut(MIGRATION_DB) {
+        if let Some(db) = keyspace.lock(key.shard).existing_db_mut(ONLY_DB) {
             db.encoder()
                 .export_delta(&key, tracker, DELTA_MIN_ELEMENTS, now_ms, out);
             // The next parts bring the rest of a collection that is being sent.
@@ -348,7 +349,7 @@ impl SlotExport {
     ) -> usize {
         let mut shard = keyspace.lock(number);
         match shard
-            .existing_db_mut(MIGRATION_DB)
+            .existing_db_mut(ONLY_DB)
             .filter(|db| db.observers.dirty_keys_len(set) > waiting)
         {
             Some(db) => self.export_changes(db, number, set, now_ms, out),
@@ -466,7 +467,7 @@ impl SlotExport {
             return None;
         }
 
-        let db = shard.db(MIGRATION_DB);
+        let db = shard.db(ONLY_DB);
         for _ in 0..LAST_STEPS_MAX {
             // Large collections are sent in parts, and until then their changes are recorded.
             if self.is_scanning() || db.observers.dirty_keys_len(set) == 0 {
@@ -566,14 +567,14 @@ impl SlotExport {
         let keys = |&(shard, set): &(usize, DirtyKeysId)| {
             keyspace
                 .lock(shard)
-                .existing_db_mut(MIGRATION_DB)
+                .existing_db_mut(ONLY_DB)
                 .map_or(0, |db| db.observers.dirty_keys_len(set))
         };
         let elements = |name: &[u8], tracker: TrackerId| {
             let key = keyspace.map_of(self.database).key(name);
             let mut shard = keyspace.lock(key.shard);
             shard
-                .existing_db_mut(MIGRATION_DB)
+                .existing_db_mut(ONLY_DB)
                 .and_then(|db| db.encoder().changed_elements(&key, tracker, 0))
                 .unwrap_or(0)
         };
@@ -595,14 +596,14 @@ impl SlotExport {
     pub fn end(self, keyspace: &Keyspace) {
         for (name, tracker) in self.tracked {
             let key = keyspace.map_of(self.database).key(&name);
-            if let Some(db) = keyspace.lock(key.shard).existing_db_mut(MIGRATION_DB) {
+            if let Some(db) = keyspace.lock(key.shard).existing_db_mut(ONLY_DB) {
                 db.encoder().stop_tracking(&key, tracker);
             }
         }
         for (shard, set) in self.dirty_keys {
             keyspace
                 .lock(shard)
-                .db(MIGRATION_DB)
+                .db(ONLY_DB)
                 .observers_mut()
                 .close_dirty_keys(set);
         }

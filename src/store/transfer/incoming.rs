@@ -24,7 +24,7 @@ use crate::key::Key;
 use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::{Keyspace, OutOfMemory};
 use crate::memory::arena::ArenaFull;
-use crate::transfer::dirty_keys::MIGRATION_DB;
+use crate::shard::ONLY_DB;
 use crate::transfer::record::{
     BodyKind, EntryMeta, LONG_VALUE_BYTES, PART_BYTES, Record, RecordError,
 };
@@ -444,7 +444,7 @@ impl IncomingSlots {
         if self.is_copy {
             reclaimer.before_load(bytes)
         } else {
-            reclaimer.before_change(bytes)
+            reclaimer.before_background_change(bytes)
         }
     }
 
@@ -469,7 +469,7 @@ impl IncomingSlots {
         let local = keyspace.shard_map().slot_in_shard(slot);
         let mut shard = keyspace.lock(keyspace.shard_map().shard_of(slot));
         let hidden = shard
-            .existing_db_mut(MIGRATION_DB)
+            .existing_db_mut(ONLY_DB)
             .is_some_and(|db| db.observers.is_hidden(local));
         if hidden {
             self.check_incoming(slot)
@@ -553,7 +553,7 @@ impl IncomingSlots {
 
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
-        self.hidden_key(shard.db(MIGRATION_DB), &key)?
+        self.hidden_key(shard.db(ONLY_DB), &key)?
             .put(Some(entry), now_ms)?;
         self.release(shard);
         Ok(())
@@ -603,7 +603,7 @@ impl IncomingSlots {
 
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
-        self.hidden_key(shard.db(MIGRATION_DB), key)?
+        self.hidden_key(shard.db(ONLY_DB), key)?
             .put(non_empty_collection(meta, value), now_ms)?;
         self.release(shard);
         Ok(())
@@ -655,7 +655,7 @@ impl IncomingSlots {
 
         self.make_room(keyspace, key.shard, room)?;
         let mut shard = keyspace.lock(key.shard);
-        let taken = self.hidden_key(shard.db(MIGRATION_DB), key)?.take_value();
+        let taken = self.hidden_key(shard.db(ONLY_DB), key)?.take_value();
         // The lock stays taken: clients may read the copy, and must not see the entry without its
         // value.
         let value = match taken {
@@ -668,10 +668,10 @@ impl IncomingSlots {
         let is_lost = value.is_none();
         let incoming = value.and_then(|value| non_empty_collection(meta, value));
 
-        self.hidden_key(shard.db(MIGRATION_DB), key)?
+        self.hidden_key(shard.db(ONLY_DB), key)?
             .put(incoming, now_ms)?;
         if is_lost {
-            self.note_lost(shard.db(MIGRATION_DB), key);
+            self.note_lost(shard.db(ONLY_DB), key);
         }
         self.release(shard);
         Ok(())
@@ -763,7 +763,7 @@ impl IncomingSlots {
         }
 
         let mut guard = keyspace.lock(shard);
-        let db = guard.db(MIGRATION_DB);
+        let db = guard.db(ONLY_DB);
         for (key, change) in batch.changes {
             let target = self.hidden_key(db, &key)?;
             let is_applied = match change {

@@ -13,9 +13,8 @@ use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::keyspace::guard::ShardGuard;
 use crate::local_slot::LocalSlot;
-use crate::shard::Shard;
+use crate::shard::{ONLY_DB, Shard};
 use crate::transfer::changeset::Changeset;
-use crate::transfer::dirty_keys::MIGRATION_DB;
 use crate::transfer::log::{ReplicationLog, SealCost};
 
 /// The backlog of a node may take `maxmemory` divided by this, within the next two bounds.
@@ -42,7 +41,7 @@ impl ShardGuard<'_> {
         let first_changeset = self.next_changeset;
         let slot_count = self.keyspace.shard_map().of_shard(number).slots_per_shard();
         self.has_log = true;
-        let db = self.db(MIGRATION_DB);
+        let db = self.db(ONLY_DB);
         let log = &mut db.observers_mut().activate().log;
         let log = log.get_or_insert_with(|| {
             Box::new(ReplicationLog::new(number, slot_count, first_changeset))
@@ -69,15 +68,13 @@ impl ShardGuard<'_> {
     /// must skip reserved shards.
     pub fn seal(&mut self) -> Option<Arc<Changeset>> {
         let bytes_max = self.keyspace.backlog_bytes_max();
-        self.existing_db_mut(MIGRATION_DB)?
-            .log_writer()?
-            .seal(bytes_max)
+        self.existing_db_mut(ONLY_DB)?.log_writer()?.seal(bytes_max)
     }
 }
 
 impl Shard {
     fn log(&self) -> Option<&ReplicationLog> {
-        self.existing_db(MIGRATION_DB)?.observers.log()
+        self.existing_db(ONLY_DB)?.observers.log()
     }
 
     /// Whether the reader of the log should seal it.
@@ -89,7 +86,7 @@ impl Shard {
 
     /// Adds the reads since the last call to the open changeset.
     pub fn log_accesses(&mut self) {
-        if let Some(db) = self.existing_db_mut(MIGRATION_DB)
+        if let Some(db) = self.existing_db_mut(ONLY_DB)
             && let Some(log) = db.observers.log_mut()
         {
             db.has_changed |= log.append_accesses();
@@ -98,7 +95,7 @@ impl Shard {
 
     /// Ends the log of slots without replicas.
     pub fn unlog_slots(&mut self, slots: &[LocalSlot]) {
-        let Some(db) = self.existing_db_mut(MIGRATION_DB) else {
+        let Some(db) = self.existing_db_mut(ONLY_DB) else {
             return;
         };
         let Some(mut writer) = db.log_writer() else {
@@ -173,14 +170,14 @@ impl Shard {
 
     /// Sends a key as a whole in the next changeset, because a replica has lost it.
     pub fn log_key(&mut self, key: &Key<'_>) {
-        if let Some(db) = self.existing_db_mut(MIGRATION_DB) {
+        if let Some(db) = self.existing_db_mut(ONLY_DB) {
             db.log_whole_key(key);
         }
     }
 
     /// Drops the changesets before a number, which all replicas have applied.
     pub fn release_changesets(&mut self, before: u64) {
-        let Some(db) = self.existing_db_mut(MIGRATION_DB) else {
+        let Some(db) = self.existing_db_mut(ONLY_DB) else {
             return;
         };
         let Some(log) = db.observers.log_mut() else {

@@ -9,8 +9,8 @@ use crate::db::Db;
 use crate::keyspace::Keyspace;
 use crate::keyspace::guard::ShardGuard;
 use crate::local_slot::LocalSlot;
+use crate::shard::ONLY_DB;
 use crate::transfer::changeset::put_frame;
-use crate::transfer::dirty_keys::MIGRATION_DB;
 use crate::transfer::journal::{Checkpoint, Journal, KeyNames, SECTION_BYTES, Section};
 use crate::transfer::record::Record;
 use larder_base::slot::Slot;
@@ -52,7 +52,7 @@ impl ShardGuard<'_> {
     ) {
         let number = self.number();
         let Some(db) = self
-            .existing_db_mut(MIGRATION_DB)
+            .existing_db_mut(ONLY_DB)
             .filter(|db| db.observers.log().is_some_and(|log| !log.is_full()))
         else {
             return;

@@ -4,7 +4,7 @@ use crate::db::Db;
 use crate::keyspace::Keyspace;
 use crate::keyspace::guard::ShardGuard;
 use crate::local_slot::LocalSlot;
-use crate::transfer::dirty_keys::MIGRATION_DB;
+use crate::shard::ONLY_DB;
 use larder_base::slot::Slot;
 
 /// Entries that one step of a purge removes.
@@ -76,7 +76,7 @@ impl Keyspace {
     pub fn with_slot<R>(&self, slot: Slot, with: impl FnOnce(&mut Db, LocalSlot) -> R) -> R {
         let shard_map = self.shard_map();
         with(
-            self.lock(shard_map.shard_of(slot)).db(MIGRATION_DB),
+            self.lock(shard_map.shard_of(slot)).db(ONLY_DB),
             shard_map.slot_in_shard(slot),
         )
     }
@@ -88,7 +88,7 @@ impl Keyspace {
         mut with: impl FnMut(Slot, &mut Db, LocalSlot),
     ) {
         self.with_shards_of(slots, |slot, shard, local| {
-            with(slot, shard.db(MIGRATION_DB), local);
+            with(slot, shard.db(ONLY_DB), local);
         });
     }
 
@@ -152,13 +152,13 @@ impl Keyspace {
         let mut shard = self.lock(self.shard_map().shard_of(slot));
         // A Redis that replicates this node knows no hidden keys, and must not see a flush.
         let changed_keys = shard
-            .db(MIGRATION_DB)
+            .db(ONLY_DB)
             .observers
             .get_mut()
             .and_then(|all| all.changed_keys.take());
-        let purged = shard.detach_db(MIGRATION_DB);
+        let purged = shard.detach_db(ONLY_DB);
         if changed_keys.is_some() {
-            shard.db(MIGRATION_DB).observers.activate().changed_keys = changed_keys;
+            shard.db(ONLY_DB).observers.activate().changed_keys = changed_keys;
         }
         drop(shard);
         if let Some(db) = purged {

@@ -524,8 +524,8 @@ fn the_gateway_repeats_only_what_is_safe() {
     }
     for (class, failure) in [
         (Unrepeatable, Failure::Lost),
-        (IdempotentWrite, Failure::TimedOut),
-        (BlockedWrite, Failure::TimedOut),
+        (IdempotentWrite, Failure::MayStillRun),
+        (BlockedWrite, Failure::MayStillRun),
         (watched, Failure::NotServed),
     ] {
         breaks(

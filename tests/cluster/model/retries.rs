@@ -51,18 +51,18 @@ impl Model for Retries {
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
-        use Failure::{Busy, Lost, Moved, NotServed, TimedOut};
+        use Failure::{Busy, Lost, MayStillRun, Moved, NotServed};
         if state.waiting > 0 {
             steps.push(Step::RunWaiting);
         }
         if state.outcome.is_none() && state.failures < ATTEMPTS_MAX {
             steps.push(Step::Succeed);
-            let all = [Moved(NodeId([1; _])), Busy, NotServed, Lost, TimedOut];
+            let all = [Moved(NodeId([1; _])), Busy, NotServed, Lost, MayStillRun];
             steps.extend(all.map(|failure| Step::Fail {
                 failure,
                 has_run: false,
             }));
-            steps.extend([Lost, TimedOut].map(|failure| Step::Fail {
+            steps.extend([Lost, MayStillRun].map(|failure| Step::Fail {
                 failure,
                 has_run: true,
             }));
@@ -79,8 +79,8 @@ impl Model for Retries {
             Step::Fail { failure, has_run } => {
                 state.failures += 1;
                 state.runs += u8::from(has_run);
-                state.waiting += u8::from(failure == Failure::TimedOut && !has_run);
-                state.is_unknown |= matches!(failure, Failure::Lost | Failure::TimedOut);
+                state.waiting += u8::from(failure == Failure::MayStillRun && !has_run);
+                state.is_unknown |= matches!(failure, Failure::Lost | Failure::MayStillRun);
                 state.outcome = match action(failure, self.class) {
                     _ if self.mistake == Some(failure) => None,
                     Action::Close => Some(Outcome::Closed),

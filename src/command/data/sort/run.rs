@@ -69,8 +69,8 @@ pub(crate) fn run(
         .map(|(db, found)| db.collection(found).ok_or(Error::WrongType))
         .transpose()?;
 
-    let is_for_good = options.store.is_some() || cx.session.in_script;
-    if options.as_stored && is_for_good && matches!(value, Some(ValueRef::Set(_))) {
+    let needs_fixed_order = options.store.is_some() || cx.session.in_script;
+    if options.as_stored && needs_fixed_order && matches!(value, Some(ValueRef::Set(_))) {
         // A set has no stable order that a stored list or a script could rely on, so it is sorted
         // by text.
         options.as_stored = false;

@@ -301,12 +301,12 @@ fn xread(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
 
     let mut replies = StreamReplies::new(cx.reply);
-    for (at, after_ids) in after_ids.iter().enumerate() {
+    for (at, after_id) in after_ids.iter().enumerate() {
         let key = cx.data.key(&args[options.keys_at + at]);
         let Some(stream) = cx.data.peek_value::<BoxedStream>(&key)? else {
             continue;
         };
-        if let Some(start) = after_ids.next()
+        if let Some(start) = after_id.next()
             && stream.entries().last_entry_id() >= Some(start)
         {
             let reply = replies.begin(key.bytes);
@@ -333,11 +333,11 @@ fn xread(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         };
         OwnedArgs::from_slices(&args.iter().enumerate().map(word).collect::<Vec<&[u8]>>())
     };
-    let has_moment = args
+    let has_dollar = args
         .from_index(options.id_at(0))
         .iter()
         .any(|id| id == b"$");
-    block_or_null(cx, args, &options, || has_moment.then(resolved))
+    block_or_null(cx, args, &options, || has_dollar.then(resolved))
 }
 
 /// Replies with null, or blocks the client if it has asked for that.
@@ -415,7 +415,7 @@ fn xreadgroup(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
 
     let mut replies = StreamReplies::new(cx.reply);
-    for (at, after_ids) in after_ids.into_iter().enumerate() {
+    for (at, after_id) in after_ids.into_iter().enumerate() {
         let key = cx.data.key(&args[options.keys_at + at]);
         let count = options.count;
         let no_ack = options.no_ack;
@@ -424,7 +424,7 @@ fn xreadgroup(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             key: key.bytes,
             group,
             consumer,
-            after: after_ids,
+            after: after_id,
             count,
             no_ack,
             now_ms,
@@ -468,12 +468,12 @@ fn read_group(
         let served = request.after.is_some() || log.last_entry_id() > Some(group.last_id());
         let delivered = match request.after {
             _ if !served => 0,
-            Some(after_ids) => write_pending(
+            Some(after_id) => write_pending(
                 replies.begin(request.key),
                 log,
                 group,
                 consumer,
-                after_ids,
+                after_id,
                 request,
             ),
             None => write_new(replies.begin(request.key), log, group, consumer, request),
@@ -537,11 +537,11 @@ fn write_pending(
     log: &StreamEntries,
     group: &mut Readers,
     consumer: ConsumerId,
-    after_ids: StreamId,
+    after_id: StreamId,
     request: &GroupRead<'_>,
 ) -> usize {
     let mark = reply.deferred_array();
-    let mut from = after_ids.next();
+    let mut from = after_id.next();
     let mut delivered = 0;
 
     while (request.count == 0 || delivered < request.count)

@@ -33,7 +33,7 @@ const COMPARISON_RETRY: Duration = Duration::from_millis(500);
 
 impl Replica {
     /// Records the slots that commands have written while they had a detached copy.
-    fn note_writes(&mut self, streams: &ReplicaStreams, written: &SlotSet) {
+    fn apply_missed_writes(&mut self, streams: &ReplicaStreams, written: &SlotSet) {
         let intact = self
             .states
             .slots(|state| state.is_detached() && state != CopyState::Missed);
@@ -138,8 +138,9 @@ impl InSyncSets {
         hub.replication.note_writes(|slot| missed.contains(slot));
     }
 
-    /// Resumes the detached copies of the members that run, and compares them batch by batch.
-    pub(super) fn compare_copies(&mut self) {
+    /// Gives up the detached copies that cannot return. Resumes those of the members that run, and
+    /// compares them batch by batch.
+    pub(super) fn advance_detached_copies(&mut self) {
         let hub = self.node.hub();
         let streams = self.node.streams();
         for (&process, replica) in &mut self.replicas {
@@ -194,7 +195,7 @@ impl InSyncSets {
             // an outdated copy. The check follows `adopt`, which has held each shard, so each such
             // write is noted by now. It is still in time, because the stream opens on this thread,
             // and so has sent no changeset of these slots yet.
-            replica.note_writes(streams, &hub.replication.missed());
+            replica.apply_missed_writes(streams, &hub.replication.missed());
 
             // These writes may have exceeded `MISSED_SLOTS_MAX`, or a new plan may have dropped a
             // copy. So copies that are resumed already may be about to leave, too.
@@ -254,7 +255,7 @@ impl InSyncSets {
 
         // A write may have missed a copy since the last step. One that follows this check is in the
         // log of the resumed stream, and its reply waits for that.
-        replica.note_writes(streams, &self.node.hub().replication.missed());
+        replica.apply_missed_writes(streams, &self.node.hub().replication.missed());
         let equal = streams.slots(process).without(&replica.ending_slots());
         replica.apply_by(streams, [&equal], |[is_equal]| {
             Some(CopyEvent::EndComparison { is_equal })
@@ -275,7 +276,7 @@ impl InSyncSets {
     ) -> Vec<ReplicaChange> {
         let mut changes = Vec::new();
         for (process, replica) in &mut self.replicas {
-            replica.note_writes(self.node.streams(), missed);
+            replica.apply_missed_writes(self.node.streams(), missed);
             let slots = replica.ending_slots().without(&withheld.without(missed));
             if !slots.is_empty() {
                 let NodeProcess {

@@ -401,7 +401,7 @@ impl InSyncSets {
 
         // The proposal reports the copies that are ready or must leave, so it follows all steps
         // that find them.
-        self.compare_copies();
+        self.advance_detached_copies();
         self.publish_uncopied();
         self.start_copies();
         self.propose();
@@ -415,7 +415,7 @@ impl InSyncSets {
         let unlogged = node.ownership().unlogged();
 
         // Detaching finds the writes that a copy lacks by the progress of its stream. It comes
-        // first, because `set_replicas` forgets that progress when it ends the stream.
+        // first, because `set_processes` forgets that progress when it ends the stream.
         self.detach_copies(&unlogged);
 
         // `adopt` skips a replica without streams, so they are created before it. An unused stream
@@ -436,7 +436,7 @@ impl InSyncSets {
             .filter(|(process, replica)| is_needed(process, replica))
             .map(|(process, _)| *process)
             .collect();
-        for process in node.streams().set_replicas(&processes) {
+        for process in node.streams().set_processes(&processes) {
             tokio::spawn(keep_attached(Arc::clone(&node), process));
         }
 

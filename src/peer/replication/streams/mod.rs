@@ -217,7 +217,7 @@ impl ReplicaStreams {
 
     /// Ends the streams to all other processes than these, and returns those that have no streams
     /// yet.
-    pub fn set_replicas(&self, processes: &[NodeProcess]) -> Vec<NodeProcess> {
+    pub fn set_processes(&self, processes: &[NodeProcess]) -> Vec<NodeProcess> {
         let mut state = self.state.lock();
         let is_former = |_: &NodeId, replica: &mut Replica| !processes.contains(&replica.process);
         let former: Vec<(NodeId, Replica)> = state.replicas.extract_if(.., is_former).collect();

@@ -62,7 +62,7 @@ fn import(keyspace: &Keyspace, prefix: &str, count: u64, value: impl Fn(u64) -> 
         keyspace.train_if_needed(value.len());
         keyspace
             .reclaimer(shard)
-            .before_change(value.len())
+            .before_background_change(value.len())
             .expect("there is room");
         set(
             keyspace,
