@@ -314,6 +314,7 @@ fn nothing_is_removed_for_a_reply_that_can_never_fit() {
     client.check("SETRANGE string 9999999 x", "10000000");
 
     let hgetdel = format!("HGETDEL hash FIELDS 100 {}", fields.join(" "));
+    let hgetex = format!("HGETEX hash PXAT 1 FIELDS 100 {}", fields.join(" "));
     let pops = [
         "LPOP list 100",
         "BLMPOP 0 1 list RIGHT COUNT 99",
@@ -321,6 +322,7 @@ fn nothing_is_removed_for_a_reply_that_can_never_fit() {
         "SPOP set 99",
         "ZPOPMIN zset 100",
         &hgetdel,
+        &hgetex,
     ];
     for pop in pops {
         let reply = client.line(pop).to_string();
@@ -363,6 +365,7 @@ fn nothing_is_removed_for_a_reply_that_can_never_fit() {
     let others = [
         "LRANGE list 0 -1",
         "GETDEL string",
+        "GETEX string PXAT 1",
         "GETSET string x",
         "SET string x GET",
     ];

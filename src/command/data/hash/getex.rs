@@ -9,6 +9,7 @@ use crate::data::access::{CreateMissing, KEY};
 use crate::data::elements::write_element;
 use crate::data::expire::{ExpiryUnit, GETEX_EXPIRATION};
 use crate::data::hash::options::{FieldList, FieldOptions, unknown_option};
+use crate::data::hash::write::take_fields;
 use crate::data::hash::{
     FIELDS, edit_hash, edit_replying, notify_edit, parse_expires_at_ms, require_hash, write_nulls,
 };
@@ -125,10 +126,12 @@ fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let now_ms = cx.data.now_ms();
     require_hash(cx, &key)?;
     let (change, fields) = parse_change_and_fields(args.from_index(2), cx.now_ms)?;
+    if matches!(change, ExpiryChange::ExpireAt(expires_at_ms) if expires_at_ms <= now_ms) {
+        return take_fields(cx, &key, fields);
+    }
 
     let edited = edit_replying(cx, &key, |hash, reply| {
         let mut updated = 0u64;
-        let mut deleted = 0u64;
         reply.array(fields.len());
         for field in fields.iter() {
             match hash.as_ref().get(field, now_ms) {
@@ -138,10 +141,6 @@ fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
             match (hash.as_ref().expires_at_ms(field, now_ms), change) {
                 (None, _) | (_, ExpiryChange::Keep) | (Some(None), ExpiryChange::Persist) => {}
-                (Some(_), ExpiryChange::ExpireAt(expires_at_ms)) if expires_at_ms <= now_ms => {
-                    hash.remove(field, now_ms);
-                    deleted += 1;
-                }
                 (Some(_), change) => {
                     hash.set_expiry(
                         field,
@@ -155,15 +154,15 @@ fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
                 }
             }
         }
-        EditOutcome::changed_if(updated + deleted > 0, (updated, deleted))
+        EditOutcome::changed_if(updated > 0, updated)
     })?;
 
-    let Some(((updated, deleted), key_outcome)) = edited else {
+    let Some((updated, _)) = edited else {
         write_nulls(cx.reply, fields);
         return Ok(());
     };
 
-    cx.data.dirty += updated + deleted;
+    cx.data.dirty += updated;
     if updated > 0 {
         let event = if matches!(change, ExpiryChange::Persist) {
             "hpersist"
@@ -171,9 +170,6 @@ fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             "hexpire"
         };
         cx.data.notify(EventClass::Hash, event, key.bytes);
-    }
-    if deleted > 0 {
-        notify_edit(cx, "hdel", key_outcome, &key);
     }
     Ok(())
 }

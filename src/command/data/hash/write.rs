@@ -16,6 +16,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
+use larder_store::key::Key;
 use larder_store::value::hash::FieldExpiryUpdate;
 
 /// Rows of the command table.
@@ -173,12 +174,15 @@ fn hdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn hgetdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let now_ms = cx.data.now_ms();
     require_hash(cx, &key)?;
-    let fields = parse_fields(args)?;
+    take_fields(cx, &key, parse_fields(args)?)
+}
 
+/// Replies with the values of the fields, and removes them if that reply has fitted.
+pub(super) fn take_fields(cx: &mut Cx<'_>, key: &Key<'_>, fields: Args<'_>) -> Result<(), Error> {
+    let now_ms = cx.data.now_ms();
     let mark = cx.begin_removal();
-    let edited = edit_replying(cx, &key, |hash, reply| {
+    let edited = edit_replying(cx, key, |hash, reply| {
         // Whether the values fit must be known before the first one is removed.
         reply.array(fields.len());
         for field in fields.iter() {
@@ -210,7 +214,7 @@ fn hgetdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         Some((0, _)) => {}
         Some((removed_total, key_outcome)) => {
             cx.data.dirty += removed_total;
-            notify_edit(cx, "hdel", key_outcome, &key);
+            notify_edit(cx, "hdel", key_outcome, key);
         }
     }
     Ok(())

@@ -444,7 +444,9 @@ fn getex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mark = cx.reply.mark();
     write_value(cx.reply, db, Some(found));
     if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
-        cx.delete_key(&key);
+        if cx.has_string_fitted(mark) {
+            cx.delete_key(&key);
+        }
         return Ok(());
     }
     if db.set_expiry(&key, found, expires_at_ms).is_err() {
