@@ -244,6 +244,30 @@ fn maxclients_follows_the_limit_of_open_files() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn more_clients_take_no_open_files_from_the_http_port() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let script = dir.path().join("larder");
+    let text = format!(
+        "#!/bin/sh\nulimit -S -n 64\nexec {} \"$@\"\n",
+        larder_path()
+    );
+    tool::write_script(&script, &text);
+    let server = Server::start_program(script.to_str().expect("UTF-8"), &["--maxclients", "100"]);
+    let open_files_max = || -> u64 {
+        let limits = std::fs::read_to_string(format!("/proc/{}/limits", server.pid()));
+        let limits = limits.expect("the limits of the process");
+        let (_, rest) = limits.split_once("Max open files").expect("the row");
+        let soft = rest.split_whitespace().next().expect("the soft limit");
+        soft.parse().expect("a number")
+    };
+
+    let before = open_files_max();
+    server.connect().check("CONFIG SET maxclients 600", "OK");
+    assert_eq!(open_files_max(), before + 500);
+}
+
+#[test]
 fn idle_clients_are_disconnected_except_monitors() {
     let server = Server::start(&["--timeout", "1"]);
     let mut monitor = server.connect();

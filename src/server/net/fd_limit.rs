@@ -34,10 +34,9 @@ pub(crate) fn ensure_limit(hub: &Arc<Hub>) -> anyhow::Result<()> {
     } else {
         0
     };
-    let possible = raise_limit(
-        wanted.saturating_add(links + HTTP_CONNECTIONS_MAX as u64),
-        reserved,
-    );
+    let others = links + HTTP_CONNECTIONS_MAX as u64;
+    let raise_for = move |clients: u64| raise_limit(clients.saturating_add(others), reserved);
+    let possible = raise_for(wanted);
 
     if possible == 0 {
         bail!(
@@ -56,7 +55,7 @@ pub(crate) fn ensure_limit(hub: &Arc<Hub>) -> anyhow::Result<()> {
 
     hub.config.on_change(Box::new(move |old: &Config, new: &Config| {
         let is_raised = new.maxclients > old.maxclients;
-        let possible = if is_raised { raise_limit(new.maxclients, reserved) } else { u64::MAX };
+        let possible = if is_raised { raise_for(new.maxclients) } else { u64::MAX };
         if possible >= new.maxclients {
             return Ok(());
         }
