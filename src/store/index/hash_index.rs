@@ -556,8 +556,10 @@ impl Index {
             Some(number) => {
                 let directory = &mut directories[number];
                 let before = directory.bytes();
-                directory.insert(arena, key, handle, &mut hash_of)?;
+                // A split may have grown the directory although the insertion then fails.
+                let inserted = directory.insert(arena, key, handle, &mut hash_of);
                 self.directory_bytes = self.directory_bytes + directory.bytes() - before;
+                inserted?;
             }
         }
 
