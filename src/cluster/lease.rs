@@ -192,11 +192,11 @@ impl LeaseTable {
         self.without_grant(now, 2)
     }
 
-    /// Whether [`Self::expire`] would declare a member dead at `now`.
+    /// Whether the leader should call [`Self::expire`] at `now`, which does not check this itself.
     ///
     /// If other members are overdue, too, it waits for up to half a timeout. Nodes that fail
     /// together are then declared dead together, and none of them takes over the slots of another.
-    pub fn has_expired(&self, now: RunTime) -> bool {
+    pub fn should_expire(&self, now: RunTime) -> bool {
         let expired = self.expired(now).count();
         expired > 0
             && (self.without_grant(now, 1).count() == expired
@@ -405,8 +405,8 @@ mod tests {
         let later = TIMEOUT / 4;
         let mut leases = after_grant_at(START + later);
         assert!(
-            !leases.has_expired(START + TIMEOUT + later - NANO)
-                && leases.has_expired(START + TIMEOUT + later)
+            !leases.should_expire(START + TIMEOUT + later - NANO)
+                && leases.should_expire(START + TIMEOUT + later)
         );
         assert_eq!(
             expire(&mut leases, START + TIMEOUT + later),
@@ -415,12 +415,12 @@ mod tests {
 
         let mut leases = after_grant_at(START + TIMEOUT * 3 / 4);
         assert!(
-            leases.has_expired(START + TIMEOUT),
+            leases.should_expire(START + TIMEOUT),
             "the others are not overdue"
         );
-        assert!(!leases.has_expired(START + TIMEOUT * 3 / 2 - NANO));
+        assert!(!leases.should_expire(START + TIMEOUT * 3 / 2 - NANO));
         assert!(
-            leases.has_expired(START + TIMEOUT * 3 / 2),
+            leases.should_expire(START + TIMEOUT * 3 / 2),
             "it waits for half a timeout at most"
         );
         assert_eq!(expire(&mut leases, START + TIMEOUT * 3 / 2), [member(0).id]);

@@ -94,6 +94,8 @@ pub(super) fn heir(table: &SlotTable, slot: &SlotEntry, target: u16) -> u16 {
                     .is_some_and(|absence| replica.joined_at < absence.version)
                 && !table.awaits_comparison(&range, replica)
         }
+        // The owner has failed. A replica takes over at once, and only the slots without one wait
+        // for the owner.
         Some(_) => replica.is_present() && !replica.is_restarting(),
     };
 

@@ -406,8 +406,8 @@ impl Replication {
         }
     }
 
-    /// Signals [`signal::RESUME`] to the client as soon as all replicas have a write. A client
-    /// waits for one write of each shard at a time.
+    /// Signals [`signal::RESUME`] to the client as soon as all replicas have a write. It also makes
+    /// the shard's sender send at once. A client waits for one write of each shard at a time.
     pub fn wake_when_applied(&self, at: WritePosition, client: &Arc<Client>) {
         let mut progress = self.progress_at(at);
         if progress.is_applied(at) {
@@ -487,13 +487,13 @@ impl Replication {
     /// Records that this process has lost slots without a hand-over. No command may run in them any
     /// more. Clients that wait for replicas are disconnected, because the fate of their writes is
     /// unknown.
-    pub fn record_failover(&self) {
+    pub fn record_lost_slots(&self) {
         self.failovers.fetch_add(1, Ordering::AcqRel);
         self.wake_all();
     }
 
-    /// Signals [`signal::RESUME`] to all clients that wait for replicas. Without a lease they are
-    /// disconnected then, because this node may be cut off from its replicas for long.
+    /// Signals [`signal::RESUME`] to all clients that wait for replicas. Without a lease, their
+    /// replies then wait for the next one, and they are disconnected if that wait is given up.
     pub fn wake_all(&self) {
         for shard in &self.shards {
             for (_, (_, client)) in shard.lock().waiting.drain() {

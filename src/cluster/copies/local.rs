@@ -18,7 +18,7 @@ pub enum LocalCopy {
     GivenBack,
     /// A first copy is under way.
     Partial,
-    /// It has all keys, and changes can be applied to it.
+    /// Its first copy has ended, and the stream brings the rest.
     Complete,
     /// It is complete, and its primary is handing the slot over to this node.
     Arriving,

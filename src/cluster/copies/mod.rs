@@ -153,9 +153,9 @@ mod tests {
     fn a_forbidden_transition_ends_only_the_stream_of_its_slots() {
         let range = |start, end| SlotSet::from_ranges(&[(start, end)]);
         let mut states = CopyStates::<CopyState>::default();
-        let stream = |[is_attached, is_planned]: [bool; 2]| {
+        let stream = |[is_in_stream, is_planned]: [bool; 2]| {
             Some(CopyEvent::Stream {
-                is_attached,
+                is_in_stream,
                 is_stalled: false,
                 is_planned,
             })

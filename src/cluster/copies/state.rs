@@ -80,12 +80,12 @@ pub enum CopyEvent {
     /// hand-over.
     Member {
         liveness: Liveness,
-        is_attached: bool,
+        is_in_stream: bool,
         is_taken_over: bool,
     },
     /// The condition of its stream, and whether the plan wants a new copy there.
     Stream {
-        is_attached: bool,
+        is_in_stream: bool,
         is_stalled: bool,
         is_planned: bool,
     },
@@ -146,7 +146,7 @@ impl CopyState {
     }
 
     /// Whether the primary may propose it as a new in-sync member.
-    pub fn may_join(self) -> bool {
+    pub fn may_be_proposed(self) -> bool {
         matches!(self, Self::Ready | Self::Proposed)
     }
 
@@ -199,16 +199,16 @@ impl StateMachine for CopyState {
                 Self::Inherited | Self::InSync,
                 CopyEvent::Member {
                     liveness,
-                    is_attached,
+                    is_in_stream,
                     is_taken_over,
                 },
             ) => {
                 let detaches = match liveness {
                     Liveness::Stopped => true,
-                    Liveness::Stopping => !is_attached,
+                    Liveness::Stopping => !is_in_stream,
                     // One of the two nodes has returned. A counted copy without a stream has lost
                     // it instead, and may lack writes.
-                    Liveness::Running => self == Self::Inherited && !is_attached && is_taken_over,
+                    Liveness::Running => self == Self::Inherited && !is_in_stream && is_taken_over,
                 };
                 if detaches { Self::Detached } else { self }
             }
@@ -219,15 +219,15 @@ impl StateMachine for CopyState {
             (
                 Self::Absent | Self::Counted | Self::CatchingUp | Self::Ready,
                 CopyEvent::Stream {
-                    is_attached,
+                    is_in_stream,
                     is_stalled,
                     is_planned,
                 },
-            ) if !is_attached || is_stalled || !is_planned => Self::Absent,
+            ) if !is_in_stream || is_stalled || !is_planned => Self::Absent,
             (Self::Absent, CopyEvent::Stream { .. }) => Self::Counted,
             (Self::Counted, CopyEvent::LogsMarked) => Self::CatchingUp,
             (Self::CatchingUp, CopyEvent::MarkReached) => Self::Ready,
-            (_, CopyEvent::Propose) if self.may_join() => Self::Proposed,
+            (_, CopyEvent::Propose) if self.may_be_proposed() => Self::Proposed,
             // This tells the table that a copy has been compared.
             (Self::InSync, CopyEvent::Propose) => self,
             (_, CopyEvent::Propose) => return forbidden(Self::Proposed),

@@ -1,7 +1,8 @@
 //! Changes of the members: joins, absences and returns. None of them gives a slot a new owner.
 //!
-//! A member that stops or fails stays in the table as an absent one. It keeps its vote, and the
-//! slots that no replica takes over. It is forgotten when a new node or an operator replaces it.
+//! A member that stops or fails stays in the table as an absent one. It keeps its vote unless
+//! another member can take that over, and it keeps the slots that no replica takes over. It is
+//! forgotten when a new node or an operator replaces it.
 
 use serde::{Deserialize, Serialize};
 
@@ -250,7 +251,7 @@ impl SlotTable {
             return Ok(());
         }
 
-        self.end_streams_to(at, StoppedCopies::Leave);
+        self.record_lost_replica(at, StoppedCopies::Leave);
         self.edit_all(|slot| {
             if usize::from(slot.owner) == at {
                 slot.in_sync = NO_REPLICAS;
@@ -336,11 +337,12 @@ impl SlotTable {
             return Err(ChangeError::Stale);
         }
 
-        // `end_streams_to` leaves the slots of absent owners alone. So it runs when all absences
-        // are recorded, and members that fail together keep their copies of each other's slots.
+        // `record_lost_replica` leaves the slots of absent owners alone. So it runs when all
+        // absences are recorded, and members that fail together keep their copies of each other's
+        // slots.
         for at in changed {
             let has_snapshot = self.members[at].is_restarting();
-            self.end_streams_to(
+            self.record_lost_replica(
                 at,
                 if has_snapshot {
                     StoppedCopies::Stay
@@ -379,10 +381,11 @@ impl SlotTable {
         Ok(())
     }
 
-    /// Records that a member misses the next writes of the slots that are served. If it stays in
-    /// sync, this is a decision all the same, which voids a hand-over to it. A slot with an absent
-    /// owner gets no writes, so the copy stays valid.
-    fn end_streams_to(&mut self, at: usize, copies: StoppedCopies) {
+    /// Removes a member from the in-sync sets of present owners, whose next writes it misses,
+    /// unless `copies` says that they stay. If it stays in sync, this is a decision all the same,
+    /// which voids a hand-over to it. A slot with an absent owner gets no writes, so the copy stays
+    /// valid.
+    fn record_lost_replica(&mut self, at: usize, copies: StoppedCopies) {
         let version = self.version + 1;
         let is_present: Vec<bool> = self.members.iter().map(Member::is_present).collect();
         self.edit_all(|slot| {

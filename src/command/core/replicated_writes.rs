@@ -286,7 +286,7 @@ mod tests {
         let mut writes = ReplicatedWrites::default();
         writes.add(&replication, write(0, 1));
         writes.end_command(false, true);
-        replication.record_failover();
+        replication.record_lost_slots();
         writes.add(&replication, write(1, 2));
         writes.end_command(true, true);
         let awaited = writes.take_awaited().expect("a reply waits");

@@ -4,8 +4,9 @@
 //! A reply waits for the last change of its slot, even if another client has made it. So a client
 //! that failed to take a lock has not seen a state that a crash can undo.
 //!
-//! Only a SET that creates its key in database 0 does not wait, so a crash never brings back an old
-//! value. Applications keep queues in the other databases, whose loss is more than a miss.
+//! Only a plain SET, or the like such as SETEX and MSET, that creates its keys in database 0 does
+//! not wait, so a crash never brings back an old value. Applications keep queues in the other
+//! databases, whose loss is more than a miss.
 //!
 //! While a replica does not respond, a write that must not run twice waits before it runs. Its
 //! client may time out and retry.
@@ -74,8 +75,8 @@ fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     }
 }
 
-/// Whether a replica may have an old value in the slot of a SET: one that this SET has replaced, or
-/// that was deleted or evicted just before.
+/// Whether a replica may have an old value of any key in the slot of a SET: one that was replaced,
+/// deleted or evicted just before, or by this SET. This is what holds the reply of an overwrite.
 fn has_old_copy(cx: &mut Cx<'_>) -> bool {
     // Without a slot, the SET belongs to a script, whose reply waits anyway.
     let Some(slot) = cx.slot else { return false };

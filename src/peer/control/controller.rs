@@ -77,6 +77,9 @@ pub(crate) async fn run(node: Arc<Node>) {
             was_leader = true;
 
             node.lease_grantor().confirm_leadership().await;
+
+            // A failover takes two entries. `SetAbsent` changes no owner, but leaves the table
+            // unplaced. So `next_change` proposes the `Place` that names the new owners.
             record_failures(&node, &present, &absences).await;
             if let Some(change) = next_change(&node, &absences) {
                 // Repeated in the next round if it fails.

@@ -256,7 +256,7 @@ impl LeaseGrantor {
             return Vec::new();
         };
         current.leases.update_table(table, at);
-        if current.leases.has_expired(at) {
+        if current.leases.should_expire(at) {
             current.leases.expired(at).map(Member::process).collect()
         } else {
             Vec::new()

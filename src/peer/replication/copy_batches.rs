@@ -183,6 +183,8 @@ impl EndedBatch {
 /// Copies the first of the `candidates`, as many as fit into a batch. A slot counts with what the
 /// node lacks of it.
 async fn copy_batch(node: &Node, to: NodeProcess, candidates: SlotSet) -> EndedBatch {
+    // No changes are recorded yet, so this is only an estimate, for the size and the room of the
+    // batch. `FirstCopy::begin` asks again.
     let differences = match Differences::find(node, to, &candidates).await {
         Ok(differences) => differences,
         Err(error) => return EndedBatch::failed(candidates, error),

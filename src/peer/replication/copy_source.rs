@@ -6,8 +6,9 @@
 //! the log takes over, shard by shard. The stream holds the changesets behind that point until the
 //! node has the copy.
 //!
-//! Commands on the slots wait only if clients write faster than the changes can be sent. The copy
-//! would never end.
+//! Commands on the slots wait if clients write faster than the changes can be sent, because the
+//! copy would otherwise never end. They also wait briefly if the log cannot take a shard over at
+//! once.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -72,8 +73,16 @@ const SCRIPT_WAIT: Duration = Duration::from_millis(20);
 /// Pause while the stream opens or catches up.
 const RETRY: Duration = Duration::from_millis(1);
 
-/// A first copy in progress. If it is dropped before it has joined the stream, the other node drops
-/// its part.
+/// How the rounds of a copy have ended.
+enum Rounds {
+    /// Little is left, and no script runs in the slots.
+    Converged,
+    /// The rounds no longer shrink, and the smallest one takes this time.
+    Stalled { smallest_takes: Duration },
+}
+
+/// A first copy in progress. If it is dropped before it has joined the stream, the next attachment
+/// makes the other node's part outdated. Its keys stay until a purge or the next copy.
 pub(crate) struct FirstCopy<'a> {
     node: &'a Node,
     to: NodeProcess,
@@ -170,10 +179,10 @@ impl<'a> FirstCopy<'a> {
     pub(crate) async fn send(mut self) -> Result<(), TransferError> {
         // If the rounds shrink, the copy ends without a pause. Otherwise clients write as fast as
         // their changes are sent, and only a pause can end it.
-        let Some(round) = self.send_rounds().await? else {
+        let Rounds::Stalled { smallest_takes } = self.send_rounds().await? else {
             return self.join().await;
         };
-        if 2 * round > LONG_PAUSE_MAX {
+        if 2 * smallest_takes > LONG_PAUSE_MAX {
             // The rest would not fit into the longest pause. The log may still keep up, even if the
             // rounds do not shrink.
             return self.join().await;
@@ -235,12 +244,11 @@ impl<'a> FirstCopy<'a> {
         Ok(())
     }
 
-    /// Sends the keys and their changes until little is left and no script runs in the slots. If
-    /// the rounds stall before that, returns the time that the smallest one needs.
+    /// Sends the keys and their changes in rounds, until these converge or stall.
     ///
     /// # Errors
     /// A message failed.
-    async fn send_rounds(&mut self) -> Result<Option<Duration>, TransferError> {
+    async fn send_rounds(&mut self) -> Result<Rounds, TransferError> {
         let began = self.node.clock().mono_time();
         let bytes_before = self.sent_bytes;
         let mut smallest = u64::MAX;
@@ -259,13 +267,15 @@ impl<'a> FirstCopy<'a> {
                 self.check_current()?;
                 sleep(SCRIPT_WAIT).await;
             } else {
-                return Ok(None);
+                return Ok(Rounds::Converged);
             }
         }
 
         let took = self.node.clock().mono_time().since(began);
         let share = smallest as f64 / (self.sent_bytes - bytes_before).max(1) as f64;
-        Ok(Some(took.mul_f64(share)))
+        Ok(Rounds::Stalled {
+            smallest_takes: took.mul_f64(share),
+        })
     }
 
     /// Sends the rest of the scan, and the keys that changed until its end.
@@ -468,7 +478,8 @@ impl<'a> FirstCopy<'a> {
             }
         }
 
-        // The log has all further changes, so clients need not wait for the rest.
+        // The log has all further changes, so clients need not wait for the rest. Only a pause that
+        // `send` has begun lasts until the join.
         drop(pause);
         self.send_rest().await?;
 

@@ -24,9 +24,9 @@ struct Sample {
 }
 
 impl SealHistory {
-    /// Takes a sample. `sealed` has the next changeset of each shard.
-    pub(crate) fn record(&mut self, sealed: &[u64], now: MonoTime) {
-        let changesets = || sealed.iter().map(|end| end.saturating_sub(1));
+    /// Takes a sample. `first_unsealed` has the next changeset of each shard.
+    pub(crate) fn record(&mut self, first_unsealed: &[u64], now: MonoTime) {
+        let changesets = || first_unsealed.iter().map(|end| end.saturating_sub(1));
         let is_outdated = |last: &Sample| {
             now >= last.taken_at + SAMPLE && !changesets().eq(last.changesets.iter().copied())
         };

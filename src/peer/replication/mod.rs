@@ -19,7 +19,7 @@
 //!
 //! Replica:
 //! - `receiver`: applies and acknowledges the changes of each stream, in order
-//! - `copy_target`: receives a first copy
+//! - `incoming_copy`: receives a first copy
 //! - `primary_clock`: the time at the primary, by which expirations are converted
 //!
 //! Both:
@@ -28,7 +28,8 @@
 //! - `checksum`: checksums of slots and keys, and samples of keys
 //!
 //! `in_sync` and `handover` run on the control thread, and so does `attach`. The workers run
-//! `sender`. All other work on keys runs on the replication threads.
+//! `sender`. A replica also answers `Attach`, `PrepareCopy` and `CompleteCopy` on the control
+//! thread. All other work on keys runs on the replication threads.
 //!
 //! | Step | Primary | Replica |
 //! |---|---|---|
@@ -46,10 +47,10 @@ pub mod checksum;
 pub(super) mod clock_steps;
 mod copy_batches;
 pub(crate) mod copy_source;
-pub mod copy_target;
 pub(crate) mod error;
 pub(crate) mod handover;
 pub(crate) mod in_sync;
+pub mod incoming_copy;
 pub mod journals;
 mod lag;
 mod primary_clock;

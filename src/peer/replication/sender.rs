@@ -1,13 +1,14 @@
 //! Sender: the task with which a worker replicates its share of the shards.
 //!
 //! It seals the logs, encrypts and sends their changesets, and reads the acknowledgements, all on
-//! the worker's thread. A reply that waits for a replica wakes it. It then runs behind the
-//! connections that are ready, so all their writes share a message.
+//! the worker's thread. A change of a log wakes it, and a reply that waits for a replica hurries
+//! it. It runs behind the connections that are ready, so all their writes share a message.
 //!
 //! Changes for which no reply waits leave at most once in `GATHER`, and reads once a second.
 //!
-//! The task must never keep its worker. It waits for no socket, and for a lock only briefly. A turn
-//! sends a few messages to each replica, and another thread encodes large collections.
+//! The task must never keep its worker. It waits for no socket, and for a lock only briefly, except
+//! in the rare repair of a key that a replica has lost. A turn sends a few messages to each
+//! replica, and another thread encodes large collections.
 
 use std::future::poll_fn;
 use std::mem::take;
@@ -148,7 +149,7 @@ impl Sender<'_> {
         has_more |=
             (0..MESSAGES_PER_TURN).all(|_| share.send(cx, &mut self.payload, &mut self.left));
         share.publish_progress();
-        share.release(&mut self.left);
+        share.trim_backlogs(&mut self.left);
         has_more |= self.plan_check(&mut share, cx);
         drop(share);
 

@@ -212,7 +212,8 @@ impl RpcRequest {
         )
     }
 
-    /// Whether its answer takes work on the keys, or the locks of their shards.
+    /// Whether a replication thread answers it, because it works on the keys. `Attach`,
+    /// `PrepareCopy` and `CompleteCopy` run on the control thread, although they may lock shards.
     pub(crate) fn works_on_keys(&self) -> bool {
         matches!(
             self,

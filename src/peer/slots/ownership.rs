@@ -273,7 +273,7 @@ impl SlotOwnership {
         // The next owner may lack writes whose replies are still held, so these replies must never
         // be sent.
         if !lost.is_subset(&state.replicated) {
-            self.hub.replication.record_failover();
+            self.hub.replication.record_lost_slots();
         }
 
         // DBSIZE and SCAN must not show stale keys until they are purged.
@@ -413,7 +413,8 @@ impl SlotOwnership {
 
         // With replicas, the keys stay hidden until `serve_logged`, so that none is evicted before
         // the log has begun. The replicas would keep such a key, and a later DEL would find nothing
-        // to log.
+        // to log. Such slots come from a hand-over. A failover leaves no in-sync replica, so its
+        // slots are shown and served at once.
         let shown = taken.intersection(&complete).without(&state.unlogged.all);
         self.hub.keyspace.show_slots(shown.iter());
 

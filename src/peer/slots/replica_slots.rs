@@ -366,7 +366,8 @@ impl SlotOwnership {
         }
     }
 
-    /// Marks copies as complete: from now on, this node can take the slots over with these keys.
+    /// Marks copies as complete: their first copy has ended, and the stream brings the rest. This
+    /// node may take the slots over only once the table lists it as in sync.
     pub fn complete_copies(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
         self.apply(&mut state, slots, LocalEvent::EndCopy);

@@ -155,8 +155,8 @@ impl HeldReplies {
             self.0.pop_front();
         }
 
-        // The failovers are read after the progress. A failover leaves no replica to wait for, so
-        // all writes would count as applied.
+        // The failovers are read after the progress. Once this node has lost a slot by one, no
+        // replica counts there, so all writes would count as applied.
         let has_lost_slots =
             failovers.is_some_and(|failovers| failovers != replication.failovers());
         if has_lost_slots {
@@ -293,7 +293,7 @@ mod tests {
         let mut connection = Connection::new();
         connection.write(0, 1, true);
         assert_eq!(connection.send(), Ok(vec![]));
-        connection.replication.record_failover();
+        connection.replication.record_lost_slots();
         assert_eq!(connection.client.take_signals(), signal::RESUME);
         connection
             .replication

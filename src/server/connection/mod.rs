@@ -1,10 +1,11 @@
 //! Client connection: a task that reads requests, executes them and writes the replies.
 //!
 //! This is the hot path. One poll reads once, executes all complete requests in place and writes
-//! once. It allocates nothing and reads the clock once. If many connections have a short request
-//! each, the worker reads them all before it executes the first (`batching`). A connection owns an
-//! input buffer only while a request is incomplete, and a reply buffer only while the socket
-//! accepts no more. Otherwise it uses those of the worker's `Scratch`.
+//! once. It reads the clock once, and allocates nothing unless a reply must wait. If many
+//! connections have a short request each, the worker reads them all before it executes the first
+//! (`batching`). A connection owns an input buffer only while a request is incomplete, and a reply
+//! buffer only while replies are held for replicas or the socket accepts no more. Otherwise it uses
+//! those of the worker's `Scratch`.
 //!
 //! Bounds:
 //! - A poll ends after [`YIELD_AFTER_REQUESTS`] requests, `YIELD_AFTER_NS`, [`YIELD_AFTER_READS`]
@@ -557,7 +558,8 @@ impl Connection {
         }
     }
 
-    /// Keeps the replies that the socket did not accept, and enforces the client's output limit.
+    /// Keeps the replies that are held for replicas or that the socket did not accept, and enforces
+    /// the client's output limit.
     #[cold]
     fn keep_unsent(&mut self, scratch: &mut Scratch, remaining_bytes: usize, has_progress: bool) {
         let Scratch { worker, output, .. } = scratch;

@@ -164,7 +164,8 @@ impl Observers {
         }
     }
 
-    /// Notifies all observers of a change. Returns whether memory usage may have changed.
+    /// Notifies the observers of a change, except the log, which `Db::notify_observers` writes.
+    /// Returns whether memory usage may have changed.
     #[inline]
     pub(crate) fn notify(&mut self, change: &Change<'_>) -> bool {
         if change.edit == Edit::Unwatched {

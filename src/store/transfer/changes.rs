@@ -51,7 +51,7 @@ pub(crate) struct LogWriter<'a> {
 impl LogWriter<'_> {
     /// Adds a change of a logged slot.
     pub(crate) fn add_change(&mut self, change: &Change<'_>) {
-        // Writes never wait for replicas, so a log that is not sealed in time ends here.
+        // A full log must not block a write, so a log that is not sealed in time ends here.
         if self.log.is_full() {
             self.drop_changesets();
         }

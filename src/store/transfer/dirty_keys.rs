@@ -1,9 +1,9 @@
-//! Dirty keys: the keys that changed in migrating slots and must be sent again.
+//! Dirty keys: the keys that changed during the first copy of their slots, and must be sent again.
 //!
-//! A set stores names, not values: the migration reads the current value when it takes a key. A key
-//! that changes often occurs once. The size is bounded in bytes. Beyond that, the set drops all
-//! names and reports `overflowed` once. The target must then clear the slots, and the source scans
-//! them again.
+//! A set stores names, not values: the copy reads the current value when it takes a key. A key that
+//! changes often occurs once. The size is bounded in bytes. Beyond that, the set drops all names
+//! and reports `overflowed` once. The replica must then clear the slots, and the source scans them
+//! again.
 
 use std::collections::{HashSet, hash_set};
 

@@ -1,5 +1,4 @@
-//! Slot migration, source side: scans the slots while clients write, and resends dirty keys. A new
-//! replica receives its first copy in the same way.
+//! First copy, at the primary: scans the slots while clients write, and resends dirty keys.
 //!
 //! The slots of one copy belong to one database. Each step holds one shard's lock for at most 256
 //! entries and about 256 KiB. Values in objects are shared under the lock, not copied. A client
@@ -8,8 +7,8 @@
 //! Large collections are sent in parts (`PartialSend`), one part under each hold of the lock. From
 //! then on their changed elements are tracked, and only those are sent again. A collection with
 //! more changes than can be tracked is sent again from the start.
-//! [`SlotExport::take_restarted_bytes`] counts the wasted bytes, so that the migration can detect
-//! that it makes no progress.
+//! [`SlotExport::take_restarted_bytes`] counts the wasted bytes, so that the copy can detect that
+//! it makes no progress.
 //!
 //! A scan also sends dirty keys, so they overflow only if clients write faster than the scan sends.
 //! Those of one shard may take half as much memory as the backlog, because a database or a hash tag
@@ -17,7 +16,7 @@
 //!
 //! A [`SendBuffer`] keeps the order of its records, and at the target the later record wins.
 //! Changes are recorded before the scan begins, so the last state of a key is always sent last.
-//! Records may be sent twice. If any is lost, the migration starts over.
+//! Records may be sent twice. If any is lost, the copy starts over.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -42,11 +41,10 @@ const CHANGES_PER_STEP: usize = 128;
 const LAST_STEPS_MAX: usize = 4;
 /// Dirty keys of a shard that may wait for the end of the scan. The scan sends the others.
 const DEFERRED_CHANGES_MAX: usize = 2048;
-/// Large collections with tracked changes in one migration.
+/// Large collections with tracked changes in one copy.
 const TRACKED_COLLECTIONS_MAX: usize = 256;
-/// Beyond that, only collections are tracked that have changed during the migration, up to this
-/// number in all. Otherwise a busy queue among many large collections would be sent again and
-/// again.
+/// Beyond that, only collections are tracked that have changed during the copy, up to this number
+/// in all. Otherwise a busy queue among many large collections would be sent again and again.
 const TRACKED_CHANGING_MAX: usize = 4096;
 /// Most bytes of strings that are left to the log. It is dropped if they and the writes of clients
 /// fill an atomic batch.
@@ -65,7 +63,7 @@ struct PartialSend {
     has_changed: bool,
 }
 
-/// The source side of a migration: dirty-key sets in all shards of its slots, and the progress of
+/// The source side of a first copy: dirty-key sets in all shards of its slots, and the progress of
 /// the scan.
 ///
 /// [`SlotExport::end`] must be called at the end. Until then the shards record dirty keys.
@@ -96,7 +94,7 @@ pub struct SlotExport {
 
 impl SlotExport {
     /// Starts to record dirty keys and prepares the scan of slots of one database. `None` if a slot
-    /// is already migrating, or if a shard has as many dirty-key sets as it can.
+    /// is already being copied, or if a shard has as many dirty-key sets as it can.
     pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Option<Self> {
         let shard_map = keyspace.shard_map();
         let unscanned = slots.iter().copied().collect();

@@ -11,7 +11,7 @@
 //! any of its keys.
 //!
 //! The log is bounded. A replica that needs changesets beyond the bounds must copy its slots again.
-//! Writes never wait.
+//! A full log never blocks a write.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;

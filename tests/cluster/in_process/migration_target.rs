@@ -15,7 +15,7 @@ use larder::cluster::slot_table::TableChange;
 use larder::config::Config;
 use larder::config::store::ConfigStore;
 use larder::hub::Hub;
-use larder::peer::replication::copy_target::IncomingCopy;
+use larder::peer::replication::incoming_copy::IncomingCopy;
 use larder::peer::rpc::message::{CopyRequest, SendTime};
 use larder::peer::slots::ownership::SlotOwnership;
 use larder::store::db::{ExpiryUpdate, NewString};

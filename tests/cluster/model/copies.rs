@@ -66,7 +66,7 @@ pub struct Proposal {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Replica {
-    is_attached: bool,
+    is_in_stream: bool,
     value: u8,
     /// The last write of the stream that it has confirmed.
     applied: u8,
@@ -127,7 +127,7 @@ pub enum Action {
 
 impl State {
     fn end_stream(&mut self) {
-        self.replica.is_attached = false;
+        self.replica.is_in_stream = false;
         self.replica.has_gap |= self.replica.applied < self.written;
         self.comparison = self.comparison.map(|_| false);
     }
@@ -204,28 +204,28 @@ impl Copies {
             _ => Liveness::Running,
         };
         let is_continued = state.arrival == Arrival::TakenOver && table.joined_at == 0;
-        let is_attached = state.replica.is_attached || is_continued;
+        let is_in_stream = state.replica.is_in_stream || is_continued;
         let is_taken_over = state.arrival != Arrival::Announced;
         self.apply(
             state,
             CopyEvent::Member {
                 liveness,
-                is_attached,
+                is_in_stream,
                 is_taken_over,
             },
         );
         if state.arrival == Arrival::TakenOver {
             state.arrival = Arrival::Served;
-            state.replica.is_attached = state.copy.is_in_sync();
+            state.replica.is_in_stream = state.copy.is_in_sync();
         }
-        let is_attached = state.replica.is_attached;
+        let is_in_stream = state.replica.is_in_stream;
         if state.replica.applied < state.written {
             self.apply(state, CopyEvent::Write);
         }
         self.apply(
             state,
             CopyEvent::Stream {
-                is_attached,
+                is_in_stream,
                 is_stalled,
                 is_planned: !table.is_listed,
             },
@@ -233,9 +233,9 @@ impl Copies {
         let may_be_listed =
             table.is_listed || state.proposals.iter().any(|proposal| proposal.joins);
         let is_needless = if may_be_listed {
-            table.is_listed && table.is_stopping && !is_attached
+            table.is_listed && table.is_stopping && !is_in_stream
         } else {
-            is_stalled || !is_attached
+            is_stalled || !is_in_stream
         };
         state.waits_in_vain |= is_needless && state.copy.is_counted();
     }
@@ -245,8 +245,8 @@ impl Copies {
         match event {
             CopyEvent::LogsMarked => state.mark = state.written,
             CopyEvent::Propose => state.propose(true),
-            CopyEvent::Resume => state.replica.is_attached = true,
-            CopyEvent::BeginComparison => state.comparison = Some(state.replica.is_attached),
+            CopyEvent::Resume => state.replica.is_in_stream = true,
+            CopyEvent::BeginComparison => state.comparison = Some(state.replica.is_in_stream),
             CopyEvent::EndComparison { is_equal } => {
                 let is_repaired = state.comparison.take() == Some(true) && is_equal;
                 state.replica.has_surplus &= !is_repaired;
@@ -291,7 +291,7 @@ impl Model for Copies {
             mark: 0,
             comparison: None,
             replica: Replica {
-                is_attached: is_in_sync,
+                is_in_stream: is_in_sync,
                 ..Replica::default()
             },
             has_forbidden_transition: false,
@@ -311,7 +311,7 @@ impl Model for Copies {
         let is_served = state.arrival == Arrival::Served;
         let is_awaited = copy.is_detached() || copy.is_counted() && replica.applied < state.written;
         let may_copy =
-            is_served && copy.may_be_replaced() && !replica.is_attached && state.reaches_replica();
+            is_served && copy.may_be_replaced() && !replica.is_in_stream && state.reaches_replica();
         let has_room = table.version < VERSIONS_MAX;
         let candidates = [
             (
@@ -319,9 +319,9 @@ impl Model for Copies {
                 is_served && state.acknowledged == state.written && state.written < WRITES_MAX,
             ),
             (Action::Reply, !is_awaited),
-            (Action::Evict, is_served && !replica.is_attached),
-            (Action::Replicate, replica.is_attached),
-            (Action::LoseStream, replica.is_attached),
+            (Action::Evict, is_served && !replica.is_in_stream),
+            (Action::Replicate, replica.is_in_stream),
+            (Action::LoseStream, replica.is_in_stream),
             (Action::BeginCopy, may_copy),
             (Action::EndCopy, may_copy),
             (Action::Observe { is_stalled: false }, true),
@@ -350,7 +350,10 @@ impl Model for Copies {
         let events = [
             (CopyEvent::LogsMarked, *copy != CopyState::CatchingUp),
             (CopyEvent::MarkReached, replica.applied >= state.mark),
-            (CopyEvent::Propose, copy.may_join() && replica.is_attached),
+            (
+                CopyEvent::Propose,
+                copy.may_be_proposed() && replica.is_in_stream,
+            ),
             (
                 CopyEvent::Resume,
                 is_served && *copy == CopyState::Detached && state.reaches_replica(),
@@ -368,7 +371,7 @@ impl Model for Copies {
             ),
             (
                 CopyEvent::EndComparison { is_equal: true },
-                comparison.is_some() && replica.is_attached,
+                comparison.is_some() && replica.is_in_stream,
             ),
         ];
         let events = events.map(|(event, is_possible)| (Action::Event(event), is_possible));
@@ -392,7 +395,7 @@ impl Model for Copies {
         match action {
             Action::Write => {
                 state.written += 1;
-                state.replica.has_gap |= !state.replica.is_attached;
+                state.replica.has_gap |= !state.replica.is_in_stream;
                 self.apply(&mut state, CopyEvent::Write);
             }
             Action::Reply => state.acknowledged = state.written,
@@ -412,7 +415,7 @@ impl Model for Copies {
             }
             Action::EndCopy => {
                 state.replica = Replica {
-                    is_attached: true,
+                    is_in_stream: true,
                     value: state.written,
                     applied: state.written,
                     ..Replica::default()
@@ -475,7 +478,7 @@ impl Model for Copies {
                 "a counted copy with a stream has no key that its primary lacks",
                 |_, state: &State| {
                     !(state.copy.is_counted()
-                        && state.replica.is_attached
+                        && state.replica.is_in_stream
                         && state.replica.has_surplus)
                 },
             ),
@@ -509,7 +512,7 @@ impl Model for Copies {
                 "a copy is in sync after a restart, without a proposal",
                 |_, state: &State| {
                     state.copy == CopyState::InSync
-                        && state.replica.is_attached
+                        && state.replica.is_in_stream
                         && state.known.joined_at > state.known.decided_at
                 },
             ),

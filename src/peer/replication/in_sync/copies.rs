@@ -31,7 +31,7 @@ impl InSyncSets {
         // A slot can have only one export at a time, so its copies to several replicas take turns.
         let mut free = hub.cluster.router.served();
         for replica in self.replicas.values_mut() {
-            replica.batches.cancel_unless(&replica.joins);
+            replica.batches.cancel_unless(&replica.planned_joins);
             free = free.without(replica.batches.current());
 
             // The plan must not go back to a full node while a long copy to another one runs.
@@ -53,7 +53,7 @@ impl InSyncSets {
             }
 
             let missing = replica
-                .joins
+                .planned_joins
                 .without(&streams.slots(process))
                 .intersection(&replica.states.slots(CopyState::may_be_replaced));
             let mut missing = missing.intersection(&free);
@@ -82,11 +82,13 @@ impl InSyncSets {
             is_planned: self
                 .replicas
                 .values()
-                .any(|replica| !replica.joins.is_empty()),
+                .any(|replica| !replica.planned_joins.is_empty()),
             is_running: !self.copies.is_empty(),
         });
     }
 
+    /// Takes the result of a batch. This changes no `CopyState`: the next `update_counted` finds
+    /// the copied slots in the streams.
     pub(super) fn end_copy(&mut self, process: NodeProcess, batch: EndedBatch) {
         let Some(replica) = self.replicas.get_mut(&process) else {
             return;
@@ -112,7 +114,7 @@ impl InSyncSets {
         let mut arriving = SlotSet::default();
         for (process, replica) in &self.replicas {
             let in_sync = replica.states.slots(CopyState::is_in_sync);
-            awaiting = awaiting.union(&replica.joins);
+            awaiting = awaiting.union(&replica.planned_joins);
             if hub.replication.is_full(process.id) {
                 // It may drop these copies, and no write must get through before the next plan.
                 awaiting = awaiting.union(&in_sync);
@@ -120,7 +122,7 @@ impl InSyncSets {
             }
             held = held.union(&in_sync);
             if !(is_refusal_final && self.out_of_memory.contains_key(&process.id)) {
-                arriving = arriving.union(&replica.joins);
+                arriving = arriving.union(&replica.planned_joins);
             }
         }
         hub.replication

@@ -112,10 +112,10 @@ impl InSyncSets {
             replica.apply_by(
                 streams,
                 [&attached, &taken_over],
-                |[is_attached, is_taken_over]| {
+                |[is_in_stream, is_taken_over]| {
                     Some(CopyEvent::Member {
                         liveness,
-                        is_attached,
+                        is_in_stream,
                         is_taken_over,
                     })
                 },

@@ -110,7 +110,7 @@ struct Replica {
     /// See [`SlotTable::uncompared_slots`].
     uncompared: SlotSet,
     /// Slots whose in-sync members it should join, and leave.
-    joins: SlotSet,
+    planned_joins: SlotSet,
     leaves: SlotSet,
     /// The counted slots, as the commands know them.
     published: SlotSet,
@@ -132,7 +132,7 @@ impl Replica {
             process: *process,
             states: CopyStates::default(),
             uncompared: SlotSet::default(),
-            joins: SlotSet::default(),
+            planned_joins: SlotSet::default(),
             leaves: SlotSet::default(),
             published: SlotSet::default(),
             mark: Vec::new(),
@@ -152,7 +152,7 @@ impl Replica {
     fn used(&self) -> SlotSet {
         self.states
             .slots(|state| state.may_be_in_sync() || state.is_resumed())
-            .union(&self.joins)
+            .union(&self.planned_joins)
     }
 
     /// Executes [`CopyStates::apply`].
@@ -204,7 +204,7 @@ impl InSyncSets {
     fn is_settled(&self) -> bool {
         let is_settled = |(process, replica): (&NodeProcess, &Replica)| {
             let pending = replica
-                .joins
+                .planned_joins
                 .union(&replica.leaves)
                 .union(&replica.uncompared);
             let is_at_rest = match self.table.current_member(process.id, process.incarnation) {
@@ -325,7 +325,10 @@ impl InSyncSets {
                 .map(|member| table.uncompared_slots(member))
                 .unwrap_or_default()
                 .intersection(&own);
-            replica.joins = replica.joins.intersection(&unchanged).intersection(&own);
+            replica.planned_joins = replica
+                .planned_joins
+                .intersection(&unchanged)
+                .intersection(&own);
 
             // A copy belongs to one epoch (R5). If it continues in the next one, `update_streams`
             // adopts it again.
@@ -357,7 +360,7 @@ impl InSyncSets {
             plan.group_by_primary();
         }
         for replica in self.replicas.values_mut() {
-            replica.joins = SlotSet::default();
+            replica.planned_joins = SlotSet::default();
             replica.leaves = SlotSet::default();
         }
         for change in plan.changes(self.node.id()) {
@@ -366,7 +369,7 @@ impl InSyncSets {
                 .entry(change.process())
                 .or_insert_with_key(Replica::new);
             let slots = if change.joins {
-                &mut replica.joins
+                &mut replica.planned_joins
             } else {
                 &mut replica.leaves
             };
@@ -517,10 +520,10 @@ impl InSyncSets {
             }
             replica.apply_by(
                 streams,
-                [&replica.joins.clone(), &attached],
-                |[is_planned, is_attached]| {
+                [&replica.planned_joins.clone(), &attached],
+                |[is_planned, is_in_stream]| {
                     Some(CopyEvent::Stream {
-                        is_attached,
+                        is_in_stream,
                         is_stalled,
                         is_planned,
                     })

@@ -63,13 +63,13 @@ impl InSyncSets {
             let staying = replica
                 .states
                 .slots(CopyState::is_in_sync)
-                .union(&replica.joins)
+                .union(&replica.planned_joins)
                 .without(&leaves)
                 .intersection(&healthy);
 
             let mut joining = replica
-                .joins
-                .intersection(&replica.states.slots(CopyState::may_join));
+                .planned_joins
+                .intersection(&replica.states.slots(CopyState::may_be_proposed));
             // Compared copies are proposed together after the last batch, because each proposal
             // would split a range.
             if !replica.states.any(CopyState::is_resumed) {

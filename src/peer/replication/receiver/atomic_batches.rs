@@ -71,7 +71,9 @@ impl Applier<'_> {
         let slots_by_batch: Option<Vec<Vec<Slot>>> = batches.iter().map(slots_of).collect();
         let slots_by_batch = slots_by_batch.ok_or(BatchError::Undecodable)?;
 
-        // The claim keeps this node from taking the slots over in the middle of an atomic batch.
+        // The claim keeps this node from taking the slots over in the middle of an atomic batch. It
+        // also checks the sender (R5), because `complete` has only slots that this node's table
+        // assigns to that primary.
         let is_complete = |copies: &CopiesOf, slots: &[Slot]| {
             slots.iter().all(|slot| copies.complete.contains(*slot))
         };

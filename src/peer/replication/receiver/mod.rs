@@ -17,8 +17,8 @@ use tokio::time::sleep;
 use self::changes::IncomingStream;
 use crate::replication::changesets::{MISSING_MAX_BYTES, lost_bytes};
 use crate::replication::checksum;
-use crate::replication::copy_target::IncomingCopy;
 use crate::replication::error::RequestRefused;
+use crate::replication::incoming_copy::IncomingCopy;
 use crate::rpc::client::RpcClient;
 use crate::rpc::message::{CopyRequest, RpcRequest, RpcResponse, SendTime};
 use crate::slots::ownership::SlotOwnership;
@@ -298,7 +298,7 @@ impl ReplicaReceiver {
         Ok(RpcResponse::CopyCompleted { missing })
     }
 
-    /// Opens the streams of a primary, and drops the copies that it does not name.
+    /// Opens the streams of a primary, and gives up the copies that it does not name.
     async fn attach(
         self: &Arc<Self>,
         primary: &Arc<Primary>,

@@ -17,12 +17,12 @@ impl Stream {
     /// Replaces `payload` with the changes of the next message. Returns false if there is nothing
     /// to send, or too much is in flight.
     ///
-    /// `sealed` has the next changeset of each shard. Only the `shards` are read, and those that a
+    /// `first_unsealed` has the next changeset of each shard. Only the `shards` are read, and those that a
     /// long command holds leave that set.
     pub(crate) fn next_message(
         &mut self,
         keyspace: &Keyspace,
-        sealed: &[u64],
+        first_unsealed: &[u64],
         shards: &mut ShardSet,
         now: RunTime,
         payload: &mut Vec<u8>,
@@ -62,7 +62,7 @@ impl Stream {
                 break;
             }
             let ends = &mut message.changesets;
-            if !self.add_changesets(keyspace, shard, sealed[shard], payload, ends) {
+            if !self.add_changesets(keyspace, shard, first_unsealed[shard], payload, ends) {
                 shards.remove(shard);
             }
             // The next attachment sends the changesets of this message again.
@@ -109,12 +109,12 @@ impl Stream {
         &mut self,
         keyspace: &Keyspace,
         shard: usize,
-        sealed: u64,
+        first_unsealed: u64,
         payload: &mut Vec<u8>,
         ends: &mut Vec<(u8, u64)>,
     ) -> bool {
         let ShardPosition { next, held, .. } = self.shards[shard];
-        let end = held.map_or(sealed, |first| first.min(sealed));
+        let end = held.map_or(first_unsealed, |first| first.min(first_unsealed));
         if next == 0 || next >= end {
             return true;
         }

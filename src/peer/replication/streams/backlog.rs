@@ -61,8 +61,8 @@ impl Share {
             }
 
             // Another thread may have sealed changesets, and the log may have dropped its changes.
-            if guard.open_changeset() > self.sealed[shard] {
-                self.sealed[shard] = guard.open_changeset();
+            if guard.open_changeset() > self.first_unsealed[shard] {
+                self.first_unsealed[shard] = guard.open_changeset();
                 self.unreleased.insert(shard);
                 self.has_sealed = true;
             }
@@ -73,15 +73,15 @@ impl Share {
     /// Records that a shard logs further slots from the changeset `first` on.
     pub(super) fn note_logged(&mut self, shard: usize, first: u64) {
         // Another thread may have sealed the earlier changesets just now.
-        self.sealed[shard] = self.sealed[shard].max(first);
+        self.first_unsealed[shard] = self.first_unsealed[shard].max(first);
         self.unreleased.insert(shard);
         self.wake_worker();
     }
 
     /// Releases the changesets that no replica needs any more.
-    pub(crate) fn release(&mut self, left: &mut LeftShards) {
+    pub(crate) fn trim_backlogs(&mut self, left: &mut LeftShards) {
         for shard in self.unreleased.without(left.locked) {
-            let end = self.sealed[shard];
+            let end = self.first_unsealed[shard];
             let needed = self.first_needed(shard).min().unwrap_or(end);
             if needed > self.backlogs[shard].first && !self.release_before(shard, needed) {
                 left.locked.insert(shard);
@@ -136,14 +136,14 @@ impl Share {
         let others = self
             .first_needed(shard)
             .filter(|first| Some(*first) > slowest);
-        let kept = others.min().unwrap_or(self.sealed[shard]);
+        let kept = others.min().unwrap_or(self.first_unsealed[shard]);
         self.release_before(shard, kept);
     }
 
     /// Makes SETs of new keys wait while a replica that counts lags, or has lost its copy.
     fn update_lagging(&mut self) {
         let now = self.hub.clock.mono_time();
-        self.history.record(&self.sealed, now);
+        self.history.record(&self.first_unsealed, now);
         let due = self.history.due_changesets(now);
         let is_backlog_long = self.totals.backlog_bytes.load(Ordering::Relaxed)
             > self.hub.keyspace.backlog_bytes_max() / LAGGING_BACKLOG_DIVISOR;

@@ -45,7 +45,7 @@ pub(crate) struct Share {
     pub(super) number: usize,
     streams: Vec<LinkedStream>,
     /// For each shard, the number of the first changeset that is not sealed; 0 in other shares.
-    pub(super) sealed: Vec<u64>,
+    pub(super) first_unsealed: Vec<u64>,
     pub(super) backlogs: Vec<Backlog>,
     /// Shards with sealed changesets that a replica may need.
     pub(super) unreleased: ShardSet,
@@ -93,7 +93,7 @@ impl Share {
             totals,
             number,
             streams: Vec::new(),
-            sealed: vec![0; shards],
+            first_unsealed: vec![0; shards],
             backlogs: vec![Backlog::default(); shards],
             unreleased: ShardSet::EMPTY,
             history: SealHistory::default(),
@@ -142,7 +142,7 @@ impl Share {
     pub(super) fn add_stream(&mut self, to: NodeId, closed: Arc<Notify>) {
         self.streams.push(LinkedStream {
             to,
-            stream: Stream::new(self.sealed.len(), self.now()),
+            stream: Stream::new(self.first_unsealed.len(), self.now()),
             link: None,
             is_registered: false,
             closed,
@@ -189,7 +189,7 @@ impl Share {
         let now = self.now();
         let linked = self.streams.iter_mut().find(|linked| linked.to == to)?;
         let stream = &mut linked.stream;
-        let lag = stream.lag_of_replica(&self.sealed, now);
+        let lag = stream.lag_of_replica(&self.first_unsealed, now);
 
         // A replica that has everything cannot make progress, and must not count as stalled for
         // that.
@@ -212,7 +212,7 @@ impl Share {
     pub(super) fn lag(&mut self) -> Duration {
         let now = self.now();
         let streams = self.streams.iter_mut();
-        let lags = streams.map(|linked| linked.stream.lag(&self.sealed, now));
+        let lags = streams.map(|linked| linked.stream.lag(&self.first_unsealed, now));
         lags.max().unwrap_or_default()
     }
 
@@ -251,7 +251,7 @@ impl Share {
 
                 let keyspace = &self.hub.keyspace;
                 let sequence = stream.next_sequence;
-                if stream.next_message(keyspace, &self.sealed, &mut shards, now, payload) {
+                if stream.next_message(keyspace, &self.first_unsealed, &mut shards, now, payload) {
                     let header = MessageHeader {
                         attachment: stream.attachment,
                         sequence,
