@@ -295,7 +295,10 @@ fn copies_never_take_the_last_room_from_clients() {
     for (percent, takes_copies) in [(110, true), (120, false)] {
         keyspace.set_limit_bytes(copy_bytes * 100 / percent);
         node.hub.check_memory();
-        assert_eq!(keyspace.reclaimer(0).before_change(0).is_ok(), takes_copies);
+        assert_eq!(
+            keyspace.reclaimer(0).before_background_change(0).is_ok(),
+            takes_copies
+        );
         assert!(node.hub.is_full_as_replica() && node.hub.pressure_bytes(id(1)) > 1);
         assert_eq!(write(&mut node, 0, &tag_of(&table, 0), KEYS), 0);
         assert!(
