@@ -8,6 +8,7 @@ import sys
 REPOSITORY = pathlib.Path(__file__).resolve().parents[2]
 BENCHMARKS = REPOSITORY / "docs/benchmarks.md"
 FRONT_PAGE = REPOSITORY / "README.md"
+SIZING_GUIDE = REPOSITORY / "docs/guides/size.md"
 # The exit status of a benchmark that has measured all, and found that Larder misses a goal.
 MISSED_GOAL = 3
 
