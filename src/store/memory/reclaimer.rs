@@ -128,8 +128,8 @@ impl<'a> Reclaimer<'a> {
             .map(drop)
     }
 
-    /// As [`Self::before_background_change`], for keys that arrive in bulk. Until the timer drains them, no
-    /// write evicts for them either.
+    /// As [`Self::before_background_change`], for keys that arrive in bulk. Until the timer drains
+    /// them, no write evicts for them either.
     ///
     /// # Errors
     /// As [`Self::before_background_change`].

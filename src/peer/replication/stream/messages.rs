@@ -17,8 +17,8 @@ impl Stream {
     /// Replaces `payload` with the changes of the next message. Returns false if there is nothing
     /// to send, or too much is in flight.
     ///
-    /// `first_unsealed` has the next changeset of each shard. Only the `shards` are read, and those that a
-    /// long command holds leave that set.
+    /// `first_unsealed` has the next changeset of each shard. Only the `shards` are read, and
+    /// those that a long command holds leave that set.
     pub(crate) fn next_message(
         &mut self,
         keyspace: &Keyspace,
