@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [server, cluster, restarts, clients, partitions, containers, monitoring, applications, simulation, instructions, macos]
+        part: [server, cluster, restarts, clients, partitions, containers, monitoring, applications, simulation, instructions, macos, msrv]
     steps:
       - uses: actions/checkout@v4
         with:

@@ -1,10 +1,12 @@
 //! A build without the programs that it needs ends at once, and says what to install.
+//! The Dockerfile and the pages name the version of Rust that it needs.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::{env, fs};
 
+use super::pages::read;
 use super::repository;
 
 fn find(program: &str) -> PathBuf {
@@ -47,4 +49,22 @@ fn a_build_names_each_missing_program_until_it_is_installed() {
     }
     let output = check_with(&folder);
     assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn the_image_and_the_pages_name_the_rust_version() {
+    let version = env!("CARGO_PKG_RUST_VERSION");
+    assert!(read("docker/Dockerfile").contains(&format!("RUST_IMAGE=rust:{version}-")));
+
+    let requirement = format!(" {version} or newer");
+    for page in [
+        "README.md",
+        "docs/CONTRIBUTING.md",
+        "docs/guides/install.md",
+    ] {
+        assert!(
+            read(page).contains(&requirement),
+            "{page} lacks '{requirement}'"
+        );
+    }
 }
