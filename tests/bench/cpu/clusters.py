@@ -19,6 +19,8 @@ KEYS = 60_000
 # This share of the cache is written after those keys. A replica of Larder is told of a read only if a sixteenth of the
 # memory has been written since the key's last use. That holds for the long tail of a real cache, so it must hold here.
 AGEING_SHARE = 0.1
+# Redis's LRU clock counts whole seconds, and its timer updates it ten times a second.
+LRU_TICK_S = 1.1
 
 
 @dataclasses.dataclass
@@ -38,6 +40,8 @@ class Cluster:
         print(f"{name} is full with {count_keys(self.primaries):,} keys after {time.monotonic() - began:.0f} s.", file=sys.stderr)
 
     def write_keys_of_loads(self):
+        # A fast machine fills Redis within one tick. It would then evict these keys as readily as the older ones.
+        time.sleep(LRU_TICK_S)
         self.load.order("fill", Addresses=self.owners or self.proxy, From=0, To=KEYS)
         self.load.write_new_keys(self.owners or self.proxy, int(AGEING_SHARE * count_keys(self.primaries)))
 
