@@ -217,12 +217,14 @@ fn mixed(client: &mut ClusterClient, turn: usize) {
     let key = format!("key:{}", turn % KEYS);
     // A miss and then a write of this key are a fill under GUARD.
     let short = format!("short:{}", turn / 16);
+    // With keys of two slots, the load would rightly cause an alert.
+    let neighbour = format!("{{{key}}}:missing");
     let words: &[&str] = match turn % 16 {
         0 => &["GET", &short],
         1 | 2 => &["SET", &key, "another value"],
         3 => &["SET", &short, "1", "PX", "50"],
         4 => &["INCR", &key],
-        5 => &["MGET", &key, "elsewhere"],
+        5 => &["MGET", &key, &neighbour],
         6 => &["EVAL", "return 1", "0"],
         7 => &["PUBLISH", "news", "a message"],
         _ => &["GET", &key],
