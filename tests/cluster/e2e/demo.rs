@@ -8,7 +8,6 @@ use std::thread;
 use larder::hub::overview::model::Overview;
 use tempfile::NamedTempFile;
 
-use crate::e2e::health::larder;
 use support::overview::parse;
 use support::program::larder_path;
 use support::server::{reserve_port, wait_until};
@@ -72,7 +71,7 @@ impl Demo {
     }
 
     fn overview(&self) -> Overview {
-        parse(&larder(self.gateway, &["cli", "OVERVIEW"]).stdout)
+        parse(&self.cli(&["OVERVIEW"]).stdout)
     }
 
     /// The ports in the table of the nodes.
