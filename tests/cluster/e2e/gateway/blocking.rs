@@ -3,7 +3,7 @@
 use super::{CROSSSLOT, ONE_WORKER, connect, key_of, list, start};
 use std::time::{Duration, Instant};
 use support::client::{Client, encode};
-use support::cluster::{Cluster, LINGER};
+use support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
 use support::frame::Frame;
 use support::nightly::{assert_at_least, assert_within};
 
@@ -306,47 +306,33 @@ fn a_resumed_owner_serves_each_blocked_client_once() {
     other.check(&format!("LRANGE {key} 0 -1"), r#"["4"]"#);
 }
 
-/// The owner stays suspended. A command with a timeout ends at most ten seconds after that timeout.
+/// A suspended node closes no link, so only its failover can end the wait.
 #[test]
 #[ignore = "nightly"]
-fn commands_to_a_suspended_owner_end_in_bounded_time() {
-    let cluster = start(&[ONE_WORKER, &["--gateway-hold-timeout", "500"]].concat());
+fn commands_to_a_suspended_owner_end_with_its_failover() {
+    let cluster = start(&[ONE_WORKER, SHORT_TIMEOUT].concat());
     let key = key_of(&cluster, 2);
-    let mut clients: Vec<Client> = (0..3).map(|_| connect(&cluster, 0)).collect();
+    let pushed_key = format!("{{{key}}}:pushed");
+    let [mut popper, mut reader, mut pusher] = [0; 3].map(|node| connect(&cluster, node));
     // Opens the links to the owner. A suspended node would answer no handshake, and so receive no
     // command.
-    clients[0].check_all(&format!("DEL {key} => 0\nBLPOP {key} 0.001 => nil"));
+    popper.check_all(&format!("DEL {key} => 0\nBLPOP {key} 0.001 => nil"));
+
     cluster.signal(2, "STOP");
-    let began = Instant::now();
-    for (client, line) in clients.iter_mut().zip([
-        "BLPOP @ 0.5",
-        "XREAD BLOCK 500 STREAMS @ 0",
-        "RPUSH @ never",
-    ]) {
-        client.send_line(&line.replace('@', &key));
-    }
-    // The two writes may have run, so no error would be true.
-    assert_eq!(clients[0].reply_or_close(), None);
-    assert_eq!(clients[2].reply_or_close(), None);
-    let reader = &mut clients[1];
-    let reply = reader.reply().to_string();
-    assert!(reply.starts_with("-CLUSTERDOWN "), "{reply}");
-    println!(
-        "all have ended {:?} after the owner was suspended",
-        began.elapsed()
-    );
-    // Commands for other nodes are not affected.
-    reader.check(&format!("EXISTS {}", key_of(&cluster, 1)), "0");
+    popper.send_line(&format!("BLPOP {key} 0.5"));
+    reader.send_line(&format!("XREAD BLOCK 500 STREAMS {key} 0"));
+    pusher.send_line(&format!("RPUSH {pushed_key} once"));
+    assert_eq!(popper.reply().to_string(), "nil");
+    assert_eq!(reader.reply().to_string(), "nil");
+
+    // If the push was already in the link, it may have run, and so its connection closes.
+    // Otherwise it was held, and the next owner has run it.
+    let length = pusher.reply_or_close().map(|reply| reply.to_string());
+    assert!(matches!(length.as_deref(), None | Some("1")), "{length:?}");
     cluster.signal(2, "CONT");
-    let mut client = connect(&cluster, 1);
-    // The push may have been executed, but at most once.
-    cluster.wait("the owner answers again", || {
-        !client.line(&format!("LLEN {key}")).is_error()
-    });
-    let left = list(&client.line(&format!("LRANGE {key} 0 -1")));
-    assert!(left.len() <= 1, "{left:?}");
-    cluster.wait("the first gateway reaches it", || {
-        !reader.line(&format!("LLEN {key}")).is_error()
-    });
-    reader.check(&format!("RPUSH {key}:more x"), "1");
+    cluster.wait_ok();
+    reader.check(
+        &format!("LLEN {pushed_key}"),
+        length.as_deref().unwrap_or("0"),
+    );
 }
