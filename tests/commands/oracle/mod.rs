@@ -94,6 +94,12 @@ const DIFFERENCES: &[Difference] = &[
         reason: "SORT turns a small sorted set into a large one in Redis; here it changes nothing",
     },
     Difference {
+        command: "OBJECT ENCODING",
+        ours: "\"listpack\"",
+        theirs: "\"quicklist\"",
+        reason: "LSET and LINSERT convert a full list in Redis even if they find no place; here they change nothing then",
+    },
+    Difference {
         command: "SORT",
         ours: "\\x00",
         theirs: "",
