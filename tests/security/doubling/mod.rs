@@ -45,8 +45,11 @@ const LEFT_OUT: &[&str] = &[
     "hello",
     "debug",
     "pfselftest",
-    // It reads the clock through the vDSO, which valgrind unmaps.
+    // They read the clock through the vDSO, which valgrind unmaps, and have no input that could
+    // grow.
     "overview",
+    "wait",
+    "waitaof",
     // The markers of the measurement.
     "time",
     "lolwut",
