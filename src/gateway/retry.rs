@@ -71,8 +71,8 @@ impl RetryPolicy<'_> {
                 PartState::Done(PartReply::short(null))
             }
             Action::AwaitScript => {
-                // The owner has answered, so this is no outage, and no hold runs. The other node
-                // ends the wait for the script with an error if it takes too long.
+                // The owner has answered, so `gateway-hold-timeout` does not apply. If the script
+                // takes too long, the owner itself ends the wait with an error.
                 part.held_since = None;
                 PartState::Unsent
             }

@@ -114,8 +114,8 @@ fn supervise(
     let mut since_crash = Outcomes::default();
 
     while stop.recv_timeout(WATCH_INTERVAL).is_err() {
-        // The outcomes are dropped below if all nodes run. They are taken before the look at the
-        // nodes, so that none from after a crash is dropped.
+        // `since_crash` is reset below if all nodes run. Collecting before that check ensures that
+        // the reset loses no request that was made after a crash.
         since_crash.add(std::mem::take(&mut outcomes.lock()));
         let now_second = clock.mono_ns() / 1_000_000_000;
         if crash_second.is_some_and(|second| second <= now_second) {
