@@ -28,6 +28,7 @@ const STEPS_PER_TICK: usize = 128;
 /// The resident memory of the process; see the module.
 #[derive(Debug)]
 pub struct ResidentMemory {
+    /// The anonymous memory at the start.
     baseline_bytes: u64,
     /// Writers do nothing before the first tick. So a hub that shares its process with others can
     /// leave it alone.
@@ -44,10 +45,10 @@ pub struct Turnover {
 }
 
 impl ResidentMemory {
-    /// The present resident memory becomes the baseline of the program itself.
+    /// The present anonymous memory becomes the baseline of the program itself.
     pub(crate) fn with_current_baseline() -> Self {
         Self {
-            baseline_bytes: OS.resident_bytes(),
+            baseline_bytes: OS.anonymous_bytes(),
             has_ticked: AtomicBool::new(false),
             is_release_immediate: Mutex::new(false),
             defrag: Mutex::default(),
@@ -57,7 +58,9 @@ impl ResidentMemory {
     /// Memory of the data and, as in Redis, of the program. Resident memory beyond it is
     /// fragmentation. Without the program's share, an almost empty server would seem fragmented.
     pub fn accounted_bytes(&self, used_bytes: u64) -> u64 {
-        self.baseline_bytes + used_bytes
+        // The system loads the program's code as it is used, so the baseline cannot include it.
+        let code_bytes = OS.resident_bytes().saturating_sub(OS.anonymous_bytes());
+        self.baseline_bytes + code_bytes + used_bytes
     }
 
     /// Purges and defragments if that is needed. Call it from one thread, about ten times per

@@ -266,13 +266,11 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         rule_effects::shown_policy(hub, context.cx.session).name(),
     );
 
-    text.field(
-        "mem_fragmentation_ratio",
-        ratio(resident, hub.process.resident.accounted_bytes(used)),
-    );
+    let accounted = hub.process.resident.accounted_bytes(used);
+    text.field("mem_fragmentation_ratio", ratio(resident, accounted));
     text.field(
         "mem_fragmentation_bytes",
-        resident as i64 - hub.process.resident.accounted_bytes(used) as i64,
+        resident as i64 - accounted as i64,
     );
 
     text.field("mem_reusable_bytes", shown(keyspace.reusable_bytes()));
