@@ -149,6 +149,10 @@ impl Sender {
 
         let mut pause = RETRANSMIT;
         while self.ailments.loses_packet(self.connection) {
+            if pause > RETRANSMIT {
+                let [from, to] = self.connection;
+                tracing::debug!(target: "larder", "TCP from {from} to {to} backs off for {pause:?}");
+            }
             sleep(pause).await;
             if self.segment_count() >= BACKOFF_SEGMENTS {
                 pause *= 2;

@@ -278,7 +278,7 @@ pub const SCRIPTS: &[Script] = &[
         sick_machines::nothing_changes_if_all_nodes_are_equally_sick,
         4
     ),
-    script!(sick_machines::slightly_sick_machines_cause_no_failover, 6),
+    script!(sick_machines::slightly_sick_machines_cause_no_failover, 8),
     script!(sick_machines::a_leader_is_elected_with_sick_disks, 8),
     script!(slow_network::a_slow_and_lossy_network_causes_no_failover, 2),
     script!(stopped_copies::a_returning_copy_is_repaired_in_place, 2),

@@ -228,6 +228,15 @@ impl Scenario {
             seen.deaths == 0 && seen.newest().ranges == before.ranges
         });
     }
+
+    fn expect_same_owners(&mut self) {
+        let before = self.world.seen.newest().version;
+        self.watch(WATCHED_MS, "no slot changes its owner", |scenario| {
+            let seen = &scenario.world.seen;
+            let mut ranges = seen.newest().ranges.iter();
+            seen.deaths == 0 && ranges.all(|range| range.epoch <= before)
+        });
+    }
 }
 
 /// Only the victim gets writes, so only it can notice that its streams are slow. It must not blame
@@ -365,16 +374,24 @@ pub fn nothing_changes_if_all_nodes_are_equally_sick(seed: u64) {
 
 /// One such machine may step aside, but none may be declared dead.
 pub fn slightly_sick_machines_cause_no_failover(seed: u64) {
+    let frequent_loss = Ailment::Loss { percent: 5 };
     let ailments = [
-        Ailment::Loss { percent: 5 },
         Ailment::Delay { round_trip_ms: 20 },
         Ailment::SlowDisk { fsync_ms: 50 },
+        Ailment::Loss { percent: 1 },
+        frequent_loss,
     ];
-    let ailment = case_of(seed, &ailments);
+    let ailment = case_of(seed / 2, &ailments);
     let mut scenario = Scenario::new(seed, 3);
     let all = scenario.world.all_except(&[]);
     scenario.world.sicken(&all, ailment);
-    scenario.expect_no_change();
+    if ailment == frequent_loss {
+        // Now and then a segment is lost four times in a row, and TCP's backoff blocks its stream
+        // for more than a second. That replica must drop out, because replies wait for it.
+        scenario.expect_same_owners();
+    } else {
+        scenario.expect_no_change();
+    }
 
     scenario.world.cure();
     scenario.sicken_victim(ailment);
