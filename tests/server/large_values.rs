@@ -316,6 +316,10 @@ fn nothing_is_removed_for_a_reply_that_can_never_fit() {
     let hgetdel = format!("HGETDEL hash FIELDS 100 {}", fields.join(" "));
     let hgetex = format!("HGETEX hash PXAT 1 FIELDS 100 {}", fields.join(" "));
     let pops = [
+        "GETDEL string",
+        "GETEX string PXAT 1",
+        "GETSET string x",
+        "SET string x GET",
         "LPOP list 100",
         "BLMPOP 0 1 list RIGHT COUNT 99",
         "SPOP set 100",
@@ -362,14 +366,7 @@ fn nothing_is_removed_for_a_reply_that_can_never_fit() {
     assert_eq!(count(&mut client, "keyspace_hits"), hits + 1);
 
     // Any other one runs to its end, and only the reply that does not fit is an error.
-    let others = [
-        "LRANGE list 0 -1",
-        "GETDEL string",
-        "GETEX string PXAT 1",
-        "GETSET string x",
-        "SET string x GET",
-    ];
-    for line in pops.into_iter().chain(others) {
+    for line in pops.into_iter().chain(["LRANGE list 0 -1"]) {
         client.check_all("RPUSH jobs first => 1\nMULTI => OK\nLPOP jobs => QUEUED");
         client.check(line, "QUEUED");
         client.check("LLEN list", "QUEUED");

@@ -41,17 +41,6 @@ impl Cx<'_> {
         self.reply.mark()
     }
 
-    /// Whether the string that was written since `start` will reach the client, so that it may be
-    /// removed. If not, the reply is truncated, and the command must change nothing.
-    pub(crate) fn has_string_fitted(&mut self, start: OutputMark) -> bool {
-        // A long string is not copied. So its length counts only where it will be, or where many
-        // strings add up.
-        if self.data.keeps_locks || self.session.link().is_some() {
-            self.reply.enforce_limit(start);
-        }
-        !self.reply.is_truncated()
-    }
-
     /// The error in place of a reply that does not fit. Before its command, the request had made
     /// `earlier_changes`.
     pub(crate) fn reply_error(&self, earlier_changes: u64) -> Error {

@@ -219,7 +219,7 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mark = cx.reply.mark();
     if options.get {
         write_value(cx.reply, cx.data.db(&key), found);
-        if !cx.has_string_fitted(mark) {
+        if !cx.reply.enforce_limit(mark) {
             return Ok(());
         }
     } else if writes {
@@ -392,7 +392,7 @@ fn getset(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let found = get_string(cx, &key)?;
     let mark = cx.reply.mark();
     write_value(cx.reply, cx.data.db(&key), found);
-    if !cx.has_string_fitted(mark) {
+    if !cx.reply.enforce_limit(mark) {
         return Ok(());
     }
     let stored = store(cx, &key, found, &args[2], "set", ExpiryUpdate::Clear);
@@ -407,7 +407,7 @@ fn getdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let found = get_string(cx, &key)?;
     let mark = cx.reply.mark();
     write_value(cx.reply, cx.data.db(&key), found);
-    if cx.has_string_fitted(mark) {
+    if cx.reply.enforce_limit(mark) {
         cx.delete_key(&key);
     }
     Ok(())
@@ -444,7 +444,7 @@ fn getex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mark = cx.reply.mark();
     write_value(cx.reply, db, Some(found));
     if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
-        if cx.has_string_fitted(mark) {
+        if cx.reply.enforce_limit(mark) {
             cx.delete_key(&key);
         }
         return Ok(());
