@@ -247,6 +247,32 @@ fn a_slot_is_consistent_although_clients_write_it() {
     );
 }
 
+/// A write to a large collection waits until the snapshot has that key.
+#[test]
+fn a_client_that_leaves_while_its_write_waits_for_a_snapshot_loses_no_write() {
+    const ELEMENTS: i64 = 50_000;
+    const WRITERS_MAX: i64 = 200;
+    let (_dir, dir) = directory();
+    let server = start_loaded(&["--dir", &dir, "--save-max-rate", "1mb"]);
+    let mut client = server.connect();
+    let mut rng = Rng::seeded(3);
+    let push = |_| format!("RPUSH log {:x}{:x}", rng.next_u64(), rng.next_u64());
+    pipeline(&mut client, (0..ELEMENTS).map(push));
+
+    client.check("BGSAVE", "Background saving started");
+    let mut writers = 0;
+    while writers < WRITERS_MAX && info(&mut client, "rdb_bgsave_in_progress") == "1" {
+        let mut writer = server.connect();
+        writer.check("PING", "PONG");
+        writer.send_raw(b"RPUSH log x\r\n");
+        writers += 1;
+    }
+
+    wait_until("all writes have run", || {
+        client.line("LLEN log").integer() == ELEMENTS + writers
+    });
+}
+
 #[test]
 fn a_failed_snapshot_is_reported_and_harms_no_other() {
     let (_dir, dir) = directory();

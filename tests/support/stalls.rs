@@ -125,20 +125,22 @@ impl Stage {
     }
 
     /// Clients write behind the slow command and leave at once, in the orderly way and with a
-    /// reset. Panics if a write does not run.
+    /// reset. Some of them read first. Panics if a write does not run.
     pub fn assert_leavers_lose_nothing(&self, slow: SlowCommand) {
         let mut reader = self.connect(self.entrance);
-        let mut pool = self.pool(self.entrance, 2);
+        let mut pool = self.pool(self.entrance, 3);
         let stall = self.begin(slow, &mut pool);
 
         let mut keys = Vec::new();
         for place in [Place::Stalled, Place::Free] {
-            for resets in [false, true] {
-                let ending = if resets { "reset" } else { "FIN" };
-                let key = format!("{{{}}}:{slow:?}:{place:?}:{ending}", self.tag);
+            for manner in ["FIN", "reset", "GET first"] {
+                let key = format!("{{{}}}:{slow:?}:{place:?}:{manner}", self.tag);
                 let mut client = pool.take(place);
+                if manner == "GET first" {
+                    client.send_raw(&encode(&["GET", &key]));
+                }
                 client.send_raw(&[encode(&["SET", &key, "1"]), encode(&["INCR", &key])].concat());
-                if resets {
+                if manner == "reset" {
                     client.reset();
                 }
                 keys.push(key);

@@ -281,8 +281,8 @@ pub struct Session {
     pub watched: Vec<WatchedKey>,
     /// Time since when the next command retries, because its slot is paused.
     pub retrying_since: Option<RunTime>,
-    /// The next command is a write that waits for something that Redis does not have, or for which
-    /// it would wait, too. So it runs even if the client has left by then.
+    /// The next command waits for something that Redis does not have, or for which it would wait,
+    /// too. So it and those behind it run even if the client has left by then.
     pub outlasts_client: bool,
     /// The connection could not reserve the memory that the next request has asked for. So the
     /// request fails if it needs that memory again.

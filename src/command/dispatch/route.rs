@@ -80,7 +80,7 @@ pub fn admit(
             Some(slot) if is_stopped() => {
                 not_served_here(&worker.hub, &mut worker.state, session, slot)
             }
-            _ => await_lease(worker, session, command, slot),
+            _ => await_lease(worker, session, slot),
         });
     }
 
@@ -110,17 +110,12 @@ pub fn admit(
 
 /// Lets a command wait for the next lease, or rejects it if the node has waited long enough.
 #[cold]
-fn await_lease(
-    worker: &WorkerLocal,
-    session: &mut Session,
-    command: &Command,
-    slot: Option<Slot>,
-) -> AdmitError {
+fn await_lease(worker: &WorkerLocal, session: &mut Session, slot: Option<Slot>) -> AdmitError {
     if waits_at_gateway(session) || worker.lease_state(session) == LeaseState::GivenUp {
         record_refusal(session, slot);
         return Error::ClusterDown.into();
     }
-    keep_write(session, command);
+    keep_request(session);
     AdmitError::Retry
 }
 
@@ -130,12 +125,11 @@ pub(crate) fn waits_at_gateway(session: &Session) -> bool {
     session.link().is_some() && session.watched.is_empty()
 }
 
-/// Lets a command that must retry run even if its client leaves, if it is a write. A client that
-/// was blocked has given that command up by leaving, and it would take an element for nobody.
-pub(crate) fn keep_write(session: &mut Session, command: &Command) {
-    let may_write = may_have_effects(command) || command.spec.multi == MultiRule::Exec;
-    session.outlasts_client =
-        may_write && session.queue_ticket.is_none() && session.run_mode == RunMode::Direct;
+/// Lets a command that must retry run even if its client leaves. That includes a read, because
+/// writes may wait behind it. A client that was blocked has given that command up by leaving, and it
+/// would take an element for nobody.
+pub(crate) fn keep_request(session: &mut Session) {
+    session.outlasts_client = session.queue_ticket.is_none() && session.run_mode == RunMode::Direct;
 }
 
 /// Whether a command, or the transaction that it executes, has a command of some kind. A command
@@ -183,7 +177,7 @@ pub(crate) fn admit_without_data(
 ) -> Result<Option<Slot>, AdmitError> {
     if needs_lease(session, command) {
         if !worker.hub.may_forward_writes(worker.state.has_lease) {
-            return Err(await_lease(worker, session, command, None));
+            return Err(await_lease(worker, session, None));
         }
         worker.state.touched_data |= worker.state.has_lease;
     }

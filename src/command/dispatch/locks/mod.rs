@@ -380,7 +380,7 @@ fn wait_for_script(cx: &mut Cx<'_>, shards: ShardSet) -> Error {
         return link.record_busy(cx.slot);
     }
 
-    route::keep_write(cx.session, cx.command);
+    route::keep_request(cx.session);
     cx.retry = Some(RetryReason::Wait);
     Error::BusyScript
 }
