@@ -198,7 +198,7 @@ async fn handle_request(
             return relay_or_grant_lease(node, from, request).await;
         }
         RpcRequest::FetchTable { newer_than } => return newer_table(node, newer_than),
-        // As a call, this belongs to a recovery. The leader's broadcast arrives in `notify`.
+        // Only a recovery sends this as a call. The leader's broadcast arrives in `notify`.
         RpcRequest::TableUpdate => return recovery::handle_announcement(node, from, payload),
         RpcRequest::GetReport => return reports::answer(node.hub()).await,
         RpcRequest::ShareTable => {

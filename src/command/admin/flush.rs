@@ -156,8 +156,8 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>, lazil
     }
     cx.data.dirty += removed_in_place as u64;
 
-    // The cover begins the reply and needs the locks of the write, so it ends before they are
-    // released.
+    // The reply begins with the slots that were flushed. They must be read while the locks are
+    // held, so that none of them moves in between.
     let covered = cover.map(|cover| cover.finish(cx));
 
     invalidate_client_caches(cx);

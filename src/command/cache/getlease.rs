@@ -176,8 +176,7 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
 
     if !gets_fill_lease {
-        // This caller has a value only because a stale entry was served, or because it has waited
-        // for a fill. Without that, it would have loaded the value itself.
+        // A stale value, or one from another client's fill, saves this caller a load of its own.
         if found.is_some() && (fresh.is_none() || wait::has_waited(cx)) {
             cx.worker.stats.saved_loads.add(1);
         }

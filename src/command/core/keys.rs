@@ -99,7 +99,7 @@ fn key_range(rule: &KeySpec, args: Args<'_>) -> Option<KeyRange> {
         } => {
             let at = usize::try_from(begin + i64::from(key_num_index)).ok()?;
             let keys = parse_i64(args.get(at)?)?;
-            // The number comes from the client. Its bound also keeps the product below from
+            // The client gives this number. The check also keeps the multiplication below from
             // overflowing.
             if !(1..=count).contains(&keys) {
                 return None;

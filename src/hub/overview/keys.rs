@@ -138,7 +138,7 @@ impl KeyExaminer {
                 node: node.clone(),
                 bytes,
             });
-            // The next sample would probably miss this key, so the next call measures it.
+            // The next sample would probably miss this key, so it is kept and measured again.
             self.largest.push((db, name));
         }
         usage
