@@ -85,6 +85,8 @@ impl CacheClient {
         };
         let Some(request) = self.request else {
             let command = match self.rng.below(8) {
+                // `start_clients` expects a write of each client, so that is not left to chance.
+                _ if self.sent == 0 => Command::Set,
                 0 => Command::Get,
                 1 if !self.has_quit => Command::Del,
                 2..5 if !self.has_quit => Command::Set,
@@ -230,10 +232,14 @@ fn start_clients(scenario: &mut Scenario, fault: usize) -> Vec<CacheClient> {
     };
     let mut clients: Vec<CacheClient> = (0..CLIENTS).map(new_client).collect();
     run_clients(scenario, &mut clients, NODE_TIMEOUT_MS / 4);
-    assert!(
-        clients.iter().all(|client| client.acknowledged > 0),
-        "a healthy cluster answers every client"
-    );
+    for client in &clients {
+        assert!(
+            client.acknowledged > 0,
+            "a healthy cluster answers none of the {} writes of {}",
+            client.sent,
+            client.key
+        );
+    }
     clients
 }
 
