@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use crate::pool::UpstreamPool;
+use larder_cluster::routing::RoutingView;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::Session;
 
@@ -11,4 +12,7 @@ pub struct GatewayContext<'a> {
     pub upstreams: &'a Rc<UpstreamPool>,
     pub worker: &'a mut WorkerLocal,
     pub session: &'a mut Session,
+    /// The view in which the connection began to wait for its turn to
+    /// [write](larder_hub::clients::write_order), if it has waited.
+    pub view_before_wait: Option<&'a RoutingView>,
 }

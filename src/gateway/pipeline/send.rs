@@ -44,6 +44,13 @@ impl Pipeline {
             part.user = may_take_fill_lease.then(|| Caller::of(context.session, &mut self.caller));
             part.is_cached = self.caches_keys;
 
+            // A write that has waited for its turn has met no silent link itself. But if its owner
+            // has failed meanwhile, it has waited for that outage all the same.
+            part.has_met_outage |= context
+                .view_before_wait
+                .and_then(|before| part.target.member(before))
+                .is_some_and(|owner| view.table.lists_as_dead(owner.process()));
+
             // The audit log names the client of a flush or of a command for a whole node. A
             // transaction in one of the databases 1 to 15 may contain a flush.
             let may_be_logged = part

@@ -391,6 +391,7 @@ impl Connection {
                     upstreams: pool,
                     worker,
                     session: &mut self.movable.session,
+                    view_before_wait: self.waiting.as_ref().map(|waiting| &*waiting.view),
                 };
                 if !pipeline.submit(&mut context, reply, args, raw, slot) {
                     return Attempt::Waits;

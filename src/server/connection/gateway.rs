@@ -38,6 +38,7 @@ impl Connection {
             upstreams: &self.guard.context.upstreams,
             worker,
             session: &mut self.movable.session,
+            view_before_wait: self.waiting.as_ref().map(|waiting| &*waiting.view),
         };
         pipeline.collect_replies(cx, &mut context, reply);
         hold(
@@ -138,6 +139,7 @@ impl Connection {
             upstreams: &self.guard.context.upstreams,
             worker,
             session: &mut self.movable.session,
+            view_before_wait: self.waiting.as_ref().map(|waiting| &*waiting.view),
         };
         pipeline.block_remotely(&mut context, reply, slot, command);
         self.guard.client.commands.add(1);

@@ -5,6 +5,7 @@
 //! reads on, to notice when the client leaves. The request is dropped then, unless the session says
 //! that it `outlasts_client`.
 
+use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
 
@@ -14,16 +15,20 @@ use super::{Connection, NextStep, TurnBudget};
 use crate::connection::scratch::{ClientGuard, Scratch};
 use larder_base::clock::MonoTime;
 use larder_base::limits::RETRY_INTERVAL;
+use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::Session;
 use larder_command::dispatch::execute::{WriteTarget, write_target};
+use larder_hub::Hub;
 use larder_hub::clients::write_order::{OVERDUE_AFTER, Overdue, Ticket};
 use larder_resp::args::Args;
 
 /// Writes of a connection that wait, and that run even if their client leaves.
 pub(super) struct WaitingWrites {
     since: MonoTime,
+    /// The routing view at that time.
+    pub(super) view: Arc<RoutingView>,
     ticket: Option<Ticket>,
     overdue: Option<Overdue>,
     /// The connection has noticed that its client has left.
@@ -49,7 +54,9 @@ impl Connection {
 
         if self.movable.session.outlasts_client {
             let now = hub.clock.mono_time();
-            let waiting = self.waiting.get_or_insert_with(|| WaitingWrites::new(now));
+            let waiting = self
+                .waiting
+                .get_or_insert_with(|| WaitingWrites::new(hub, now));
             if now >= waiting.since + OVERDUE_AFTER {
                 waiting.overdue.get_or_insert_with(|| Overdue::new(hub));
             }
@@ -127,7 +134,7 @@ impl Connection {
             let hub = &self.guard.context.hub;
             let waiting = self
                 .waiting
-                .get_or_insert_with(|| WaitingWrites::new(hub.clock.mono_time()));
+                .get_or_insert_with(|| WaitingWrites::new(hub, hub.clock.mono_time()));
             let overdue = waiting.overdue.get_or_insert_with(|| Overdue::new(hub));
             overdue.hold_up(slots);
         }
@@ -148,7 +155,8 @@ pub(super) fn must_wait_for_turn(
     };
 
     let order = &worker.hub.write_order;
-    let waiting = waiting.get_or_insert_with(|| WaitingWrites::new(worker.state.mono_time()));
+    let waiting =
+        waiting.get_or_insert_with(|| WaitingWrites::new(&worker.hub, worker.state.mono_time()));
     let ticket = waiting.ticket.get_or_insert_with(|| order.ticket());
     // This comes before the test, so that no wake-up is missed.
     worker.hub.cluster.wake_when_resumed(&session.client);
@@ -164,9 +172,10 @@ pub(super) fn must_wait_for_turn(
 }
 
 impl WaitingWrites {
-    fn new(since: MonoTime) -> Box<Self> {
+    fn new(hub: &Hub, since: MonoTime) -> Box<Self> {
         Box::new(Self {
             since,
+            view: hub.cluster.router.view(),
             ticket: None,
             overdue: None,
             is_abandoned: false,

@@ -151,6 +151,10 @@ pub const SCRIPTS: &[Script] = &[
     script!(gateway::a_short_stall_of_the_owner_does_not_grow, 2),
     script!(gateway::a_held_pipeline_goes_on_right_after_the_failover, 8),
     script!(gateway::a_held_write_is_dropped_when_its_client_leaves, 4),
+    script!(
+        gateway::a_write_that_has_waited_for_its_turn_is_dropped_when_its_client_leaves,
+        4
+    ),
     script!(gateway::a_slow_link_changes_no_reply, 4),
     script!(gateway::a_write_on_a_delayed_link_undoes_no_later_one, 4),
     script!(gateway::a_write_at_a_frozen_owner_undoes_no_later_one, 4),

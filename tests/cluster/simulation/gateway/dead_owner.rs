@@ -1,7 +1,11 @@
 //! The failure of an owner reaches the clients of other gateways as a pause or a closed connection,
 //! never as an error.
 
+use std::mem::swap;
+use std::sync::Arc;
 use std::task::Poll;
+
+use larder::base::slot::slot_of;
 
 use super::{CLOSED, DELIVERY_MS, FREEZE_MS, Scenario};
 use crate::host::NODE_TIMEOUT_MS;
@@ -316,6 +320,43 @@ pub fn a_held_write_is_dropped_when_its_client_leaves(seed: u64) {
         &format!("MGET {tag}a {tag}b {tag}c"),
         &[r#"["1", "1", "1"]"#],
     );
+}
+
+/// The second write waits for the first one, whose client has left, so it meets no silent link
+/// itself. Its client leaves just after the failover, while the gateway connects to the next owner.
+pub fn a_write_that_has_waited_for_its_turn_is_dropped_when_its_client_leaves(seed: u64) {
+    // The odd seed makes a follower the victim.
+    let mut scenario = Scenario {
+        kills: false,
+        ..Scenario::new(2 * seed + 1)
+    };
+    let key = scenario.tag_of(scenario.victim);
+    let slot = slot_of(key.as_bytes());
+    let table = Arc::clone(scenario.world.seen.newest());
+    let replica = table.in_sync(slot.number()).next().expect("a replica");
+    let [mut gateway, mut successor] = [0, 1].map(|at| scenario.survivors[at]);
+    if scenario.world.hosts[gateway].node().expect("it runs").id() == replica.id {
+        swap(&mut gateway, &mut successor);
+    }
+
+    scenario.fail();
+    scenario.connect(gateway).send(&format!("SET {key} 1"));
+    scenario.world.pass(DELIVERY_MS);
+    let mut client = scenario.connect(gateway);
+    client.send(&format!("SET {key} 2"));
+
+    scenario
+        .world
+        .wait(FREEZE_MS, "the replica takes over", |world| {
+            let served = world.hosts[successor].served();
+            served.is_some_and(|served| served.contains(slot))
+        });
+    scenario.world.step();
+    assert!(client.poll_reply().is_pending());
+    drop(client);
+
+    scenario.wait_for_return();
+    scenario.check_at_survivor(&format!("GET {key}"), &["nil"]);
 }
 
 /// The held requests of a slot do not take a round trip each.
