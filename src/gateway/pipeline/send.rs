@@ -44,8 +44,8 @@ impl Pipeline {
             part.user = may_take_fill_lease.then(|| Caller::of(context.session, &mut self.caller));
             part.is_cached = self.caches_keys;
 
-            // A write that has waited for its turn has met no silent link itself. But if its owner
-            // has failed meanwhile, it has waited for that outage all the same.
+            // A write that has waited for its turn has not tried the slot's owner yet. But if that
+            // owner has failed meanwhile, the write was delayed by the outage all the same.
             part.has_met_outage |= context
                 .view_before_wait
                 .and_then(|before| part.target.member(before))
