@@ -12,7 +12,7 @@ pub struct GatewayContext<'a> {
     pub upstreams: &'a Rc<UpstreamPool>,
     pub worker: &'a mut WorkerLocal,
     pub session: &'a mut Session,
-    /// The view in which the connection began to wait for its turn to
-    /// [write](larder_hub::clients::write_order), if it has waited.
+    /// The routing view from before the connection began to wait for the writes of clients that
+    /// have left; see [`larder_hub::clients::write_order`]. `None` if it has not waited.
     pub view_before_wait: Option<&'a RoutingView>,
 }

@@ -126,8 +126,8 @@ pub(crate) fn waits_at_gateway(session: &Session) -> bool {
 }
 
 /// Lets a command that must retry run even if its client leaves. That includes a read, because
-/// writes may wait behind it. A client that was blocked has given that command up by leaving, and
-/// it would take an element for nobody.
+/// writes may wait behind it. The exception is a blocked command such as BLPOP, which would pop an
+/// element that nobody receives.
 pub(crate) fn keep_request(session: &mut Session) {
     session.outlasts_client = session.queue_ticket.is_none() && session.run_mode == RunMode::Direct;
 }

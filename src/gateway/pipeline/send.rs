@@ -44,8 +44,9 @@ impl Pipeline {
             part.user = may_take_fill_lease.then(|| Caller::of(context.session, &mut self.caller));
             part.is_cached = self.caches_keys;
 
-            // A write that has waited for its turn has not tried the slot's owner yet. But if that
-            // owner has failed meanwhile, the write was delayed by the outage all the same.
+            // A write may have waited behind those of clients that have left. If the slot's owner
+            // has failed in that time, the outage has delayed this write, too. So it must be
+            // dropped if its client leaves.
             part.has_met_outage |= context
                 .view_before_wait
                 .and_then(|before| part.target.member(before))

@@ -322,8 +322,9 @@ pub fn a_held_write_is_dropped_when_its_client_leaves(seed: u64) {
     );
 }
 
-/// The second write waits for the first one, whose client has left, so it meets no silent link
-/// itself. Its client leaves just after the failover, while the gateway connects to the next owner.
+/// The client of the first write has left, so the second write waits behind it, and is never sent
+/// to the frozen owner. The second client leaves just after the failover, while the gateway
+/// connects to the next owner.
 pub fn a_write_that_has_waited_for_its_turn_is_dropped_when_its_client_leaves(seed: u64) {
     // The odd seed makes a follower the victim.
     let mut scenario = Scenario {
