@@ -75,16 +75,15 @@ pub struct Pipeline {
     common_kind: Option<RequestKind>,
     /// Output after this position belongs behind the last pending request.
     mark: Option<OutputMark>,
-    /// Routing view of this batch.
+    /// The routing view by which requests are sent. It stays the same while any is pending, so that
+    /// the requests of a slot all go to one node.
     view: Option<Rc<VersionedView>>,
     /// Bytes of local replies that wait, and their limit.
     deferred_bytes: usize,
     high_watermark_bytes: usize,
     /// See `Config::backpressure_bytes`.
     backpressure_bytes: usize,
-    /// Routing view version, number of refusals and protocol version when the first pending request
-    /// was sent.
-    view_version: u64,
+    /// Number of refusals and protocol version when the first pending request was sent.
     refusal_acks: u64,
     proto: Proto,
     /// No request may start before all pending ones are done.
@@ -131,7 +130,6 @@ impl Pipeline {
             deferred_bytes: 0,
             high_watermark_bytes: 0,
             backpressure_bytes: BACKPRESSURE_MAX_BYTES,
-            view_version: 0,
             refusal_acks: 0,
             proto: Proto::Resp2,
             barrier: false,
@@ -199,18 +197,21 @@ impl Pipeline {
     pub fn begin_batch(&mut self, worker: &WorkerLocal, reply: &Reply, pause_bytes: u64) {
         let hub = &worker.hub;
         self.backpressure_bytes = worker.state.config().backpressure_bytes();
-        self.view = None;
         self.high_watermark_bytes = if pause_bytes == 0 {
             usize::MAX
         } else {
             pause_bytes as usize
         };
+
         if self.has_pending() {
             self.mark = Some(reply.mark());
             // After a new table or a refusal, a pending request may have to be sent again, and a
-            // new one could overtake it.
-            self.barrier |= hub.cluster.router.view_version() != self.view_version
+            // new one could overtake it. Another thread may install a table right after this check,
+            // so the batch keeps the view of the pending requests.
+            self.barrier |= hub.cluster.router.view_version() != self.view_version()
                 || refusal_acks(hub) != self.refusal_acks;
+        } else {
+            self.view = None;
         }
     }
 
@@ -219,7 +220,10 @@ impl Pipeline {
     #[inline]
     pub fn must_wait(&mut self) -> bool {
         self.has_later_request = true;
-        self.stalled = self.barrier || !self.pending.is_empty() && self.is_full();
+        // A part may fail within a batch, for example on a link that is closed. The link may be
+        // open again for the next request, which would then overtake the part's retry.
+        self.stalled = self.barrier
+            || self.has_pending() && (self.notifier.has_failures.get() || self.is_full());
         self.stalled
     }
 
@@ -474,11 +478,10 @@ impl Pipeline {
         // change after the oldest one may concern that one, so later requests leave them as they
         // are.
         if self.pending.is_empty() {
-            self.view_version = self.view.as_ref().map_or(0, |view| view.version);
             self.refusal_acks = refusal_acks(&context.worker.hub);
             self.proto = reply.proto();
             if let Some(gateway) = context.session.gateway_mut() {
-                gateway.pending_remote_view = self.view_version;
+                gateway.pending_remote_view = self.view_version();
             }
         }
 
@@ -637,6 +640,11 @@ impl Pipeline {
             self.view
                 .get_or_insert_with(|| Rc::clone(worker.state.routing.current(router))),
         )
+    }
+
+    /// The version of the view by which the pending requests were sent.
+    fn view_version(&self) -> u64 {
+        self.view.as_ref().map_or(0, |view| view.version)
     }
 
     fn stall_until_retry(&mut self) {

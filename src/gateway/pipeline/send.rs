@@ -78,10 +78,8 @@ impl Pipeline {
 
     /// Arranges the retry of a part that could not be sent.
     pub(super) fn retry_unsent(&mut self) {
-        // No upstream will report this part as failed. Later requests wait, or they would overtake
-        // it.
+        // No upstream will report this part as failed.
         self.notifier.has_failures.set(true);
-        self.barrier = true;
         self.schedule_retry();
     }
 

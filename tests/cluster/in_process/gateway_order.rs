@@ -1,12 +1,13 @@
 //! The gateway keeps the order of one connection's requests for a key while the key's slot changes
 //! owner. The other nodes are fakes that learn of the change at different times.
 
-use larder::base::limits::GATEWAY_SILENCE;
+use larder::base::limits::{GATEWAY_RETRY, GATEWAY_SILENCE};
 use larder::base::slot::slot_of;
 use larder::cluster::id::{NodeId, NodeProcess};
 use larder::cluster::slot_table::{Member, SlotTable};
 use larder::command::core::link::{LinkMessage, Refusal};
 use larder::hub::cluster::links::{Link, LinkCipher};
+use larder::hub::pubsub::SubscriptionKind;
 use larder::net::transport::Transport;
 use larder::resp::args::OwnedArgs;
 use larder::resp::reply::Reply;
@@ -21,6 +22,7 @@ use crate::in_process::nodes::{
     Node, bootstrapped_table, declare_dead, id, member, migrate, start_node_with_gateway,
 };
 use support::client::{Client, encode};
+use support::embedded::client_of;
 use support::frame::Frame;
 use support::server::wait_until;
 
@@ -255,6 +257,36 @@ impl TestGateway {
         migrate(&mut table, &[(self.slot, self.slot)], id(number));
         self.node.follow(&Arc::new(table));
     }
+
+    /// A script that keeps the worker within its batch until [`Self::during_stall`] ends it. It
+    /// writes first, so that it cannot move to the thread for long scripts.
+    fn stalling_script(&self) -> Vec<u8> {
+        let is_local = |key: &String| {
+            let owner = self.table.owner(slot_of(key.as_bytes()).number());
+            owner.is_some_and(|owner| owner.id == id(0))
+        };
+        let key = (0..)
+            .map(|number| format!("s{number}"))
+            .find(is_local)
+            .expect("every node owns slots");
+        let text = "redis.call('INCR', KEYS[1]) \
+                    while redis.call('PUBSUB', 'NUMSUB', 'released')[2] == 0 do end";
+        encode(&["EVAL", text, "1", &key])
+    }
+
+    /// Waits for the start of the [stalling script](Self::stalling_script), calls `change`, and
+    /// ends the script.
+    fn during_stall(&self, change: impl FnOnce()) {
+        let hub = &self.node.hub;
+        wait_until("the script runs", || {
+            hub.scripting.running.oldest_start().is_some()
+        });
+        change();
+
+        // A client's SUBSCRIBE would wait for the node's only worker.
+        hub.pubsub
+            .subscribe(SubscriptionKind::Channel, b"released", &client_of(hub));
+    }
 }
 
 /// Sends requests in one write. `#` stands for the key.
@@ -367,6 +399,93 @@ fn local_requests_wait_for_forwarded_ones() {
     }
     log.note("the owner may reply");
     assert_eq!((client.reply().integer(), client.reply().integer()), (1, 2));
+}
+
+/// Logs a request as done, and replies with the number of its line.
+fn execute(log: &Log, request: &str) -> Answer {
+    let place = log.note(format!("done: {request}"));
+    reply_text(&format!(":{place}"))
+}
+
+/// Reads the replies to two `APPEND`s and the stalling script between them. Asserts that
+/// [`execute`] has got the `APPEND`s in their order.
+#[track_caller]
+fn assert_appends_keep_their_order(client: &mut Client, log: &Log, key: &str) {
+    for _ in 0..3 {
+        let reply = client.reply();
+        assert!(!matches!(reply, Frame::Error(_)), "{reply}");
+    }
+
+    let mut done = log.lines();
+    done.retain(|line| line.starts_with("done"));
+    let expected = ["a", "b"].map(|value| format!("done: APPEND {key} {value}"));
+    assert_eq!(done, expected);
+}
+
+/// A preempted worker has the same effect as the script.
+#[test]
+fn a_table_that_arrives_within_a_batch_lets_no_request_overtake() {
+    let log = Arc::new(Log::default());
+    let former_owner = fake_node(&log, |log, request| {
+        log.note(request);
+        log.has("the script has ended", LIMIT);
+        // Long enough for the second request to reach the next owner, if the order were broken.
+        log.has(&format!("done: {}", request.replace(" a", " b")), QUIET);
+        moved_to(2)
+    });
+    let stage = TestGateway::new([former_owner, fake_node(&log, execute)]);
+    let mut client = stage.connect();
+    send(&mut client, &stage.key, &["APPEND # a"]);
+    assert!(log.has(&format!("APPEND {} a", stage.key), LIMIT));
+
+    let second = encode(&["APPEND", &stage.key, "b"]);
+    client.send_raw(&[stage.stalling_script(), second].concat());
+    stage.during_stall(|| stage.assign_slot_to(2));
+    log.note("the script has ended");
+
+    assert_appends_keep_their_order(&mut client, &log, &stage.key);
+}
+
+/// The first request meets the link that has just failed, and the second one its successor. If a
+/// busy machine delays the first one for `GATEWAY_RETRY`, the test shows nothing, and passes.
+#[test]
+fn a_link_that_reopens_within_a_batch_lets_no_request_overtake() {
+    let log = Arc::new(Log::default());
+    let owner = fake_node(&log, |log, request| {
+        if request.starts_with("INCR") {
+            return Answer::Hangup;
+        }
+        execute(log, request)
+    });
+    let stage = TestGateway::new([owner, owner]);
+    let [first, second] = ["a", "b"].map(|value| encode(&["APPEND", &stage.key, value]));
+    let batch = [first, stage.stalling_script(), second].concat();
+    let mut client = stage.connect();
+
+    let mut breaker = stage.connect();
+    send(&mut breaker, &stage.key, &["INCR #"]);
+    assert_eq!(breaker.reply_or_close(), None);
+    client.send_raw(&batch);
+    stage.during_stall(|| thread::sleep(GATEWAY_RETRY));
+
+    assert_appends_keep_their_order(&mut client, &log, &stage.key);
+}
+
+/// The old thread closes its links when it is replaced, and the first request is still unsent then.
+#[test]
+fn a_worker_that_is_replaced_within_a_batch_lets_no_request_overtake() {
+    let log = Arc::new(Log::default());
+    let owner = fake_node(&log, execute);
+    let stage = TestGateway::new([owner, owner]);
+    let mut client = stage.connect();
+    client.check("CONFIG SET busy-reply-threshold 1", "OK");
+
+    let [first, second] = ["a", "b"].map(|value| encode(&["APPEND", &stage.key, value]));
+    client.send_raw(&[first, stage.stalling_script(), second].concat());
+    // The node has one worker, so any reply shows that its next thread serves.
+    stage.during_stall(|| drop(stage.connect().line("PING")));
+
+    assert_appends_keep_their_order(&mut client, &log, &stage.key);
 }
 
 #[test]
