@@ -34,6 +34,7 @@ impl Pipeline {
         // GETLEASE takes a fill lease. It counts as a write and may be inside a transaction, so any
         // request that writes may take one.
         let may_take_fill_lease = meets_fill_leases || request.writes;
+        let first_kind = request.kind;
 
         for part in request
             .parts
@@ -57,18 +58,17 @@ impl Pipeline {
             let may_be_logged = part
                 .slot()
                 .is_none_or(|slot| !slot.is_hash_slot() && part.requests > 1);
-            if request.kind == RequestKind::Script || may_be_logged {
+            if first_kind == RequestKind::Script || may_be_logged {
                 part.caller = Some(Caller::of(context.session, &mut self.caller));
             }
 
-            sent &= self.send_part(
-                context,
-                &view,
-                proto,
-                &mut request.kind,
-                request.writes,
-                part,
-            );
+            // A part that meets a script changes the kind, but only for the retry. On another
+            // upstream, the other parts could overtake the pending requests of their slots.
+            let mut kind = first_kind;
+            sent &= self.send_part(context, &view, proto, &mut kind, request.writes, part);
+            if kind != first_kind {
+                request.kind = kind;
+            }
         }
 
         if !sent {
@@ -84,7 +84,8 @@ impl Pipeline {
     }
 
     /// Sends a part to its node, or runs it here. Returns false and leaves it unsent if the slot
-    /// has no usable owner, or if it `writes` and this node has no lease.
+    /// has no usable owner, or if it `writes` and this node has no lease. It does so, too, if a
+    /// script holds the slot on this node, and then sets the `kind` that the retry needs.
     pub(super) fn send_part(
         &mut self,
         context: &mut GatewayContext<'_>,

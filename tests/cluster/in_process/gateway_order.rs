@@ -31,6 +31,8 @@ const QUIET: Duration = Duration::from_millis(200);
 /// Longest wait for an event.
 const LIMIT: Duration = Duration::from_secs(30);
 const SHORT_HOLD: &str = "CONFIG SET gateway-hold-timeout 500";
+/// A script's loop that [`TestGateway::during_script`] ends.
+const UNTIL_RELEASED: &str = "while redis.call('PUBSUB', 'NUMSUB', 'released')[2] == 0 do end";
 
 /// Reaction of a fake node to a request.
 enum Answer {
@@ -258,25 +260,27 @@ impl TestGateway {
         self.node.follow(&Arc::new(table));
     }
 
-    /// A script that keeps the worker within its batch until [`Self::during_stall`] ends it. It
-    /// writes first, so that it cannot move to the thread for long scripts.
-    fn stalling_script(&self) -> Vec<u8> {
+    /// A key of the gateway's own node.
+    fn local_key(&self) -> String {
         let is_local = |key: &String| {
             let owner = self.table.owner(slot_of(key.as_bytes()).number());
             owner.is_some_and(|owner| owner.id == id(0))
         };
-        let key = (0..)
+        (0..)
             .map(|number| format!("s{number}"))
             .find(is_local)
-            .expect("every node owns slots");
-        let text = "redis.call('INCR', KEYS[1]) \
-                    while redis.call('PUBSUB', 'NUMSUB', 'released')[2] == 0 do end";
-        encode(&["EVAL", text, "1", &key])
+            .expect("every node owns slots")
     }
 
-    /// Waits for the start of the [stalling script](Self::stalling_script), calls `change`, and
-    /// ends the script.
-    fn during_stall(&self, change: impl FnOnce()) {
+    /// A script that keeps the worker within its batch until [`Self::during_script`] ends it. It
+    /// writes first, so that it cannot move to the thread for long scripts.
+    fn stalling_script(&self) -> Vec<u8> {
+        let text = format!("redis.call('INCR', KEYS[1]) {UNTIL_RELEASED}");
+        encode(&["EVAL", &text, "1", &self.local_key()])
+    }
+
+    /// Waits for the start of a script with [`UNTIL_RELEASED`], calls `change`, and ends the script.
+    fn during_script(&self, change: impl FnOnce()) {
         let hub = &self.node.hub;
         wait_until("the script runs", || {
             hub.scripting.running.oldest_start().is_some()
@@ -440,7 +444,7 @@ fn a_table_that_arrives_within_a_batch_lets_no_request_overtake() {
 
     let second = encode(&["APPEND", &stage.key, "b"]);
     client.send_raw(&[stage.stalling_script(), second].concat());
-    stage.during_stall(|| stage.assign_slot_to(2));
+    stage.during_script(|| stage.assign_slot_to(2));
     log.note("the script has ended");
 
     assert_appends_keep_their_order(&mut client, &log, &stage.key);
@@ -466,7 +470,7 @@ fn a_link_that_reopens_within_a_batch_lets_no_request_overtake() {
     send(&mut breaker, &stage.key, &["INCR #"]);
     assert_eq!(breaker.reply_or_close(), None);
     client.send_raw(&batch);
-    stage.during_stall(|| thread::sleep(GATEWAY_RETRY));
+    stage.during_script(|| thread::sleep(GATEWAY_RETRY));
 
     assert_appends_keep_their_order(&mut client, &log, &stage.key);
 }
@@ -483,9 +487,42 @@ fn a_worker_that_is_replaced_within_a_batch_lets_no_request_overtake() {
     let [first, second] = ["a", "b"].map(|value| encode(&["APPEND", &stage.key, value]));
     client.send_raw(&[first, stage.stalling_script(), second].concat());
     // The node has one worker, so any reply shows that its next thread serves.
-    stage.during_stall(|| drop(stage.connect().line("PING")));
+    stage.during_script(|| drop(stage.connect().line("PING")));
 
     assert_appends_keep_their_order(&mut client, &log, &stage.key);
+}
+
+/// The retry of the local part needs a link for scripts. The remote part must not take one.
+#[test]
+fn a_split_request_that_meets_a_script_overtakes_no_write() {
+    let log = Arc::new(Log::default());
+    let owner = fake_node(&log, |log, request| {
+        if let Some(key) = request.strip_prefix("APPEND ") {
+            // Long enough for the next request to arrive, if it took another link.
+            log.has(&format!("done: DEL {}", key.replace(" a", "")), QUIET);
+        }
+        execute(log, request)
+    });
+    let stage = TestGateway::new([owner, owner]);
+    let local_key = stage.local_key();
+    let [mut scripter, mut client] = [stage.connect(), stage.connect()];
+    let expected = [
+        format!("done: APPEND {} a", stage.key),
+        format!("done: DEL {}", stage.key),
+    ];
+
+    // The script only reads, so it leaves the worker free and holds the slot of its key.
+    scripter.send_raw(&encode(&["EVAL", UNTIL_RELEASED, "1", &local_key]));
+    stage.during_script(|| {
+        wait_until("the script holds its slot", || {
+            stage.node.hub.keyspace.has_reservations()
+        });
+        let delete = format!("DEL {local_key} #");
+        send(&mut client, &stage.key, &["APPEND # a", &delete]);
+        assert!(expected.iter().all(|line| log.has(line, LIMIT)));
+    });
+
+    assert_eq!(log.lines(), expected);
 }
 
 #[test]
