@@ -286,6 +286,18 @@ impl PendingRequest {
         })
     }
 
+    /// Whether the repetition of a write has got an error, although its first attempt may have run.
+    /// The client would take that error to mean that the write has had no effect.
+    ///
+    /// A blocking command does not count. What its first attempt has popped is lost whatever the
+    /// reply, and its client must get the error of CLIENT UNBLOCK.
+    pub(crate) fn has_misleading_error(&self) -> bool {
+        let is_misleading = |part: &RequestPart| {
+            part.may_have_written && part.reply().is_some_and(|reply| reply.starts_with(b"-"))
+        };
+        self.kind != RequestKind::Blocking && self.parts.iter().any(is_misleading)
+    }
+
     /// Counts its parts for the client, and those that will be sent `later`.
     pub(crate) fn charge_parts<'a>(
         &mut self,

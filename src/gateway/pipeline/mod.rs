@@ -556,6 +556,10 @@ impl Pipeline {
             if !front.collect_replies() {
                 break;
             }
+            if front.has_misleading_error() {
+                self.close_at_first(&context.worker.hub);
+                break;
+            }
 
             if self
                 .dedicated

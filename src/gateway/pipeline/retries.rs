@@ -53,13 +53,20 @@ impl Pipeline {
         let mut pending = mem::take(&mut self.pending);
         if let Some(at) = pending
             .iter_mut()
-            .position(|request| !request.collect_replies())
+            .position(|request| !request.collect_replies() || request.has_misleading_error())
         {
             self.close_at(hub, &mut pending, at);
         }
         for request in pending {
             request.write_reply(rng, out);
         }
+    }
+
+    /// Drops all pending requests, and lets the connection close in place of their replies.
+    #[cold]
+    pub(super) fn close_at_first(&mut self, hub: &Hub) {
+        let mut pending = mem::take(&mut self.pending);
+        self.close_at(hub, &mut pending, 0);
     }
 
     /// Drops a request and all later ones. The connection closes after the replies to the earlier

@@ -279,7 +279,7 @@ impl TestGateway {
         encode(&["EVAL", &text, "1", &self.local_key()])
     }
 
-    /// Waits for the start of a script with [`UNTIL_RELEASED`], calls `change`, and ends the script.
+    /// Waits until a script with [`UNTIL_RELEASED`] runs, calls `change`, and ends the script.
     fn during_script(&self, change: impl FnOnce()) {
         let hub = &self.node.hub;
         wait_until("the script runs", || {
@@ -620,6 +620,28 @@ fn a_write_that_breaks_its_link_is_repeated_only_once() {
     send(&mut client, &stage.key, &["GETLEASE #"]);
     assert_eq!(client.reply_or_close(), None);
     assert_eq!(log.lines().len(), 2, "{:#?}", log.lines());
+}
+
+/// An error would tell the client that its write has had no effect.
+#[test]
+fn a_write_that_may_have_run_does_not_get_the_error_of_its_repetition() {
+    for error in ["-NOREPLICAS Not enough good replicas to write.", "-OOM"] {
+        let log = Arc::new(Log::default());
+        let owner = fake_node(&log, move |log, request| match log.note(request) {
+            1 => Answer::Hangup,
+            _ => reply_text(error),
+        });
+        let stage = TestGateway::new([owner, owner]);
+        let set = format!("SET {} 1", stage.key);
+
+        let mut client = stage.connect();
+        client.send_line(&set);
+        assert_eq!(client.reply_or_close(), None);
+        assert_eq!(log.times(&set), 2, "{:#?}", log.lines());
+
+        // The error of a first attempt is true.
+        stage.connect().check(&set, error);
+    }
 }
 
 /// Starts a fake node that completes the handshake of one link, and then logs commands without a
