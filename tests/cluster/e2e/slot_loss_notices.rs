@@ -154,6 +154,10 @@ fn blocked_subscribed_and_caching_clients_learn_of_a_lost_slot() {
     }
     operator.expect("OK");
     let held = |field: &str| cluster.info(0, &format!("cluster_stats_migration_pauses{field}"));
+    // A pause is counted at its end, by another thread than the one that ends the drain.
+    cluster.wait("the pause of the slots is counted", || {
+        held("").parse::<u64>().is_ok_and(|times| times > 0)
+    });
     println!(
         "{} clients were notified; slots were paused {} times, p99 {} us; the source took {} kB more than before at most",
         waiting.len() + listening.len() + caching.len(),
@@ -161,7 +165,6 @@ fn blocked_subscribed_and_caching_clients_learn_of_a_lost_slot() {
         held("_p99_us"),
         status_kb(&cluster, 0, "VmHWM").saturating_sub(before_kb)
     );
-    assert!(held("").parse::<u64>().is_ok_and(|times| times > 0));
     follow_redirections(&cluster, &waiting);
 }
 
