@@ -148,9 +148,11 @@ async def shard_subscriptions(r):
     names = [f"shard:{number}" for number in range(30)]
     listener = r.pubsub()
     for name in names:
+        # This only sends the command. A message that precedes its confirmation reaches nobody.
         await done(listener.ssubscribe(name))
+        await heard(listener.get_sharded_message, "ssubscribe")
     for name in names:
-        assert await done(r.spublish(name, "to " + name)) in (0, 1)
+        assert await done(r.spublish(name, "to " + name)) == 1
     left = {name: "to " + name for name in names}
     while left:
         message = await heard(listener.get_sharded_message, "smessage")
