@@ -167,11 +167,14 @@ fn compare_with_the_model(flags: &[&str], is_tagged: fn(u64) -> bool) -> (Server
         model.turn_over(&mut client);
     }
 
-    // Maintenance evicts for a lower limit.
-    client.check("CONFIG SET maxmemory 6mb", "OK");
-    wait_until("the excess is evicted", || {
-        count(&mut client, "used_memory") <= 6 << 20
-    });
+    // Maintenance evicts for a lower limit. Each step stays within the overdraft, an eighth of the
+    // limit. Beyond it, eviction does not wait for a shard whose worker is preempted.
+    for limit_kb in [7680, 7168, 6656, 6144] {
+        client.check(&format!("CONFIG SET maxmemory {limit_kb}kb"), "OK");
+        wait_until("the excess is evicted", || {
+            count(&mut client, "used_memory") <= limit_kb << 10
+        });
+    }
     model.check(&mut client);
 
     assert!(first.terminate().success());
