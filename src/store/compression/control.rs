@@ -8,11 +8,12 @@ use tracing::info;
 
 use super::codec::{self, Encoder};
 use super::compressor::Setting;
+use super::room::EDITED_SHARE;
 use super::sample::{Sample, training_bytes};
 use super::schedule::{Outcome, Written};
 use super::shared::SharedState;
 use super::status::{CompressionStats, Estimate, Mode, State};
-use super::sweep::{Sweeper, TURNOVER_SHARE};
+use super::sweep::Sweeper;
 use super::training::{self, VALUES_MIN};
 use super::values::Totals;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, PendingWork};
@@ -183,9 +184,12 @@ impl Keyspace {
         }
 
         self.require_compression();
-        if compression.is_sweeping()
-            || !compression.has_work() && self.sweep_edited_hashes(TURNOVER_SHARE / 2)
-        {
+        let has_sweep = if compression.has_work() {
+            Some(compression.is_sweeping())
+        } else {
+            self.sweep_edited_hashes(EDITED_SHARE)
+        };
+        if has_sweep == Some(true) {
             return false;
         }
 
@@ -198,10 +202,10 @@ impl Keyspace {
 
         let state = compression.state.lock();
         let is_needed = self.may_train(&state) && state.schedule.is_needed(self.counted_bytes());
-        // A sweep may have begun since the first check.
-        compression
-            .is_evicting
-            .store(!is_needed && !compression.is_sweeping(), Ordering::Relaxed);
+        // The decision to evict lasts while the cache is full, so it waits for a busy shard, whose
+        // script may be editing hashes right now. And a sweep may have begun since the first check.
+        let must_evict = !is_needed && has_sweep.is_some() && !compression.is_sweeping();
+        compression.is_evicting.store(must_evict, Ordering::Relaxed);
         is_needed
     }
 

@@ -17,6 +17,9 @@ use crate::shard_set::ShardSet;
 const ROOMY_PERCENT: i64 = 80;
 /// Compression lasts at least this long, because each beginning costs a sweep.
 const ACTIVE_MIN_MS: u64 = 60_000;
+/// A sweep goes before the first eviction if edited hashes take more than one part in this many of
+/// a database.
+pub(super) const EDITED_SHARE: usize = TURNOVER_SHARE / 2;
 
 impl Keyspace {
     /// Reports a shortage of memory, so that compression begins if it has not. It locks no shard.
@@ -116,16 +119,29 @@ impl Keyspace {
         if compression.is_sweeping() || compression.is_exhausted.load(Relaxed) {
             return compression.is_sweeping();
         }
-        let has_work = self.sweep_edited_hashes(TURNOVER_SHARE * TURNOVER_SHARE);
+        let has_work = self.sweep_edited_hashes(TURNOVER_SHARE * TURNOVER_SHARE) == Some(true);
         compression.is_exhausted.store(!has_work, Relaxed);
         has_work
     }
 
+    /// Begins the sweep that may spare a cache above its limit the first eviction. Returns whether
+    /// a sweep or a training is under way. The caller must hold no lock.
+    #[inline]
+    pub(crate) fn sweep_before_eviction(&self) -> bool {
+        let compression = &self.compression;
+        if compression.is_evicting.load(Relaxed) || self.ledger.budget().excess() <= 0 {
+            return false;
+        }
+        compression.has_work() || self.sweep_edited_hashes(EDITED_SHARE) == Some(true)
+    }
+
     /// Begins to compress the edited hashes where they take more than one part in `share` of a
-    /// database. Returns whether a sweep has work.
-    pub(super) fn sweep_edited_hashes(&self, share: usize) -> bool {
+    /// database. Returns whether a sweep has work; `None` if none has, but a shard was busy.
+    pub(super) fn sweep_edited_hashes(&self, share: usize) -> Option<bool> {
+        let mut has_seen_all = true;
         for number in 0..self.shards() {
             let Some(mut shard) = self.try_lock_for(number, BACKGROUND_LOCK_WAIT) else {
+                has_seen_all = false;
                 continue;
             };
             for db in shard.dbs_mut() {
@@ -134,7 +150,9 @@ impl Keyspace {
                 }
             }
         }
-        self.compression.is_sweeping()
+
+        let has_work = self.compression.is_sweeping();
+        (has_work || has_seen_all).then_some(has_work)
     }
 
     /// The part of a shard's maintenance: follows the setting, and runs a slice of the sweep.

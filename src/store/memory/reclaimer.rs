@@ -183,9 +183,12 @@ impl<'a> Reclaimer<'a> {
         // Compression frees memory without the loss of a key, so it comes before eviction.
         let slices = slices_for(wanted_bytes);
         keyspace.require_compression();
-        if keyspace.compression.spares_keys()
-            && keyspace.sweep_for(shard, slices, &excess_bytes, &lock)
-        {
+        let sweep = || {
+            keyspace.compression.spares_keys()
+                && keyspace.sweep_for(shard, slices, &excess_bytes, &lock)
+        };
+        // A sweep may end with an excess, and leave the hashes edited meanwhile to the next one.
+        if sweep() || keyspace.sweep_before_eviction() && sweep() {
             return Ok(0);
         }
 

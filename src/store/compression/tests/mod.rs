@@ -14,10 +14,12 @@ use super::values::{DetachedValue, Head};
 use super::{Mode, State};
 use crate::db::ExpiryUpdate;
 use crate::db::PlainString;
+use crate::db::collections::EditOutcome;
 use crate::eviction::policy::Policy;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, PendingWork};
 use crate::transfer::tests::{START_MS, keyspace, set};
-use crate::value::Value;
+use crate::value::hash::{FieldExpiryUpdate, Hash};
+use crate::value::{Thresholds, Value};
 use larder_base::rng::Rng;
 use larder_base::rules::definition::parse_lines;
 use larder_base::rules::lookup::{Rule, RuleSet};
@@ -364,6 +366,58 @@ fn a_write_that_cannot_wait_evicts_nothing_during_a_training() {
         );
     }
     assert!(keyspace.ledger.budget().excess() > 0);
+    assert_eq!(keyspace.removals().evicted, 0);
+}
+
+/// A cache with a dictionary that edited hashes have taken above its limit. No sweep is under way.
+fn cache_with_edited_hashes() -> Keyspace {
+    let keyspace = cache(Policy::AllkeysLru);
+    import(&keyspace, "s:", 16_000, session);
+    maintain(&keyspace);
+
+    let thresholds = Thresholds::default();
+    for number in (0..20_000).take_while(|_| keyspace.ledger.budget().excess() <= 0) {
+        keyspace.with_key(0, format!("h:{number}").as_bytes(), |db, key| {
+            // A new hash is compressed at once, but an edited one stays plain.
+            for value in [Vec::new(), session(number)] {
+                let found = db.peek(key);
+                let edited = db.edit_value::<Hash, _>(key, found, START_MS, |hash| {
+                    let expiry = FieldExpiryUpdate::Clear;
+                    hash.set(b"data", &value, expiry, &thresholds, START_MS);
+                    EditOutcome::changed(())
+                });
+                edited.expect("the arena has room");
+            }
+        });
+    }
+
+    assert!(keyspace.ledger.budget().excess() > 0);
+    assert!(!keyspace.compression.has_work());
+    keyspace
+}
+
+/// The timer asks for a training while a long script holds all shards.
+#[test]
+fn a_busy_shard_does_not_make_a_cache_evict_in_place_of_a_sweep() {
+    let keyspace = cache_with_edited_hashes();
+    let busy: Vec<_> = (0..keyspace.shards())
+        .map(|shard| keyspace.lock(shard))
+        .collect();
+    assert!(!keyspace.needs_training(0));
+    drop(busy);
+
+    assert!(!keyspace.needs_training(0));
+    let reclaimer = keyspace.reclaimer(0);
+    reclaimer.before_write(0).expect("there is room");
+    assert_eq!(keyspace.removals().evicted, 0);
+}
+
+/// The last sweep has ended after the write asked for a training, which would have begun the next.
+#[test]
+fn a_write_between_two_sweeps_evicts_nothing() {
+    let keyspace = cache_with_edited_hashes();
+    let reclaimer = keyspace.reclaimer(0);
+    reclaimer.before_write(0).expect("there is room");
     assert_eq!(keyspace.removals().evicted, 0);
 }
 
