@@ -62,8 +62,9 @@ impl Pipeline {
                 part.caller = Some(Caller::of(context.session, &mut self.caller));
             }
 
-            // A part that meets a script changes the kind, but only for the retry. On another
-            // upstream, the other parts could overtake the pending requests of their slots.
+            // If a script holds this part's slot, `send_part` changes the kind, so that the retry
+            // takes an upstream for scripts. The other parts must keep their upstream, or they
+            // could overtake the client's earlier requests for their slots.
             let mut kind = first_kind;
             sent &= self.send_part(context, &view, proto, &mut kind, request.writes, part);
             if kind != first_kind {

@@ -202,8 +202,9 @@ impl Keyspace {
 
         let state = compression.state.lock();
         let is_needed = self.may_train(&state) && state.schedule.is_needed(self.counted_bytes());
-        // The decision to evict lasts while the cache is full, so it waits for a busy shard, whose
-        // script may be editing hashes right now. And a sweep may have begun since the first check.
+        // `is_evicting` stays set for as long as the cache is full. So it is not set if a shard was
+        // locked and could not be checked (`None`): a script there may be editing hashes that a
+        // sweep would compress. It is not set either if a sweep has begun since the first check.
         let must_evict = !is_needed && has_sweep.is_some() && !compression.is_sweeping();
         compression.is_evicting.store(must_evict, Ordering::Relaxed);
         is_needed

@@ -17,8 +17,8 @@ use crate::shard_set::ShardSet;
 const ROOMY_PERCENT: i64 = 80;
 /// Compression lasts at least this long, because each beginning costs a sweep.
 const ACTIVE_MIN_MS: u64 = 60_000;
-/// A sweep goes before the first eviction if edited hashes take more than one part in this many of
-/// a database.
+/// Edited hashes are stored uncompressed. If they take more than `1 / EDITED_SHARE` of a database's
+/// memory, a full cache compresses them before it begins to evict.
 pub(super) const EDITED_SHARE: usize = TURNOVER_SHARE / 2;
 
 impl Keyspace {
@@ -124,8 +124,8 @@ impl Keyspace {
         has_work
     }
 
-    /// Begins the sweep that may spare a cache above its limit the first eviction. Returns whether
-    /// a sweep or a training is under way. The caller must hold no lock.
+    /// Starts to compress the edited hashes if the cache is above its limit and does not evict yet.
+    /// Returns whether a sweep or a training is then under way. The caller must hold no lock.
     #[inline]
     pub(crate) fn sweep_before_eviction(&self) -> bool {
         let compression = &self.compression;

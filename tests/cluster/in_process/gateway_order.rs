@@ -492,7 +492,8 @@ fn a_worker_that_is_replaced_within_a_batch_lets_no_request_overtake() {
     assert_appends_keep_their_order(&mut client, &log, &stage.key);
 }
 
-/// The retry of the local part needs a link for scripts. The remote part must not take one.
+/// `DEL` names a key of this node, which a script holds, and a key of another node. The deletion of
+/// the second key must follow the client's earlier write to it, on the same link.
 #[test]
 fn a_split_request_that_meets_a_script_overtakes_no_write() {
     let log = Arc::new(Log::default());

@@ -378,7 +378,7 @@ fn cache_with_edited_hashes() -> Keyspace {
     let thresholds = Thresholds::default();
     for number in (0..20_000).take_while(|_| keyspace.ledger.budget().excess() <= 0) {
         keyspace.with_key(0, format!("h:{number}").as_bytes(), |db, key| {
-            // A new hash is compressed at once, but an edited one stays plain.
+            // A new hash is compressed at once, but an edited one stays uncompressed.
             for value in [Vec::new(), session(number)] {
                 let found = db.peek(key);
                 let edited = db.edit_value::<Hash, _>(key, found, START_MS, |hash| {
