@@ -10,6 +10,10 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
+    // Only this crate is compiled with the flag that links the program statically.
+    if cfg!(target_feature = "crt-static") {
+        larder::base::os::resolver::use_only_builtin_sources();
+    }
     larder::base::version::set_commit(larder::COMMIT);
     larder::cli::main(larder::app::run)
 }

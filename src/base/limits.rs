@@ -315,7 +315,7 @@ pub const GOSSIP_SEED_PERIOD: Duration = Duration::from_secs(2);
 pub const GOSSIP_RECONNECTS_MAX: usize = 4;
 /// Most configured seed names.
 pub const SEEDS_MAX: usize = 64;
-/// Most addresses that the seeds resolve to.
+/// Most addresses of one seed, and most that a bootstrap asks for their nodes.
 pub const SEED_ADDRESSES_MAX: usize = CLUSTER_NODES_MAX;
 /// Interval of seed resolution before the node has joined a cluster.
 pub const SEEDS_JOINING: Duration = Duration::from_secs(5);
@@ -324,8 +324,6 @@ pub const SEEDS_JOINED: Duration = Duration::from_secs(60);
 /// Shortest and longest pause after a seed failed to resolve.
 pub const SEEDS_BACKOFF: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(500)..=Duration::from_secs(30);
-/// Timeout of a seed's resolution.
-pub const SEEDS_RESOLVE: Duration = Duration::from_secs(5);
 /// Interval at which a node checks whether its own address changed.
 pub const ADVERTISED_ADDRESS_CHECK: Duration = Duration::from_secs(1);
 /// Longest wait at startup for a seed through which a node can detect its own address.

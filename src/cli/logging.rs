@@ -163,13 +163,7 @@ fn label(config: &Config, opening: &str, closing: &str) -> String {
 }
 
 /// Libraries that log each failed message. Their callers log the relevant errors.
-const NOISY_LIBRARIES: &[&str] = &[
-    "openraft",
-    "chitchat",
-    "hickory_resolver",
-    "hickory_net",
-    "hickory_proto",
-];
+const NOISY_LIBRARIES: &[&str] = &["openraft", "chitchat"];
 
 fn filter(level: LogLevel) -> Targets {
     let (ours, theirs) = match level {

@@ -1,13 +1,14 @@
 //! From the file, the environment and the flags to the configuration of a server.
 
+use std::collections::BTreeSet;
+use std::net::{IpAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::bail;
 
 use crate::flags;
 use crate::redis_conf::{self, Imported};
 use larder_base::version::RedisVersion;
-use larder_client::dns::resolve_blocking;
 use larder_command::acl::protection;
 use larder_command::families;
 use larder_config::environment::Environment;
@@ -130,24 +131,22 @@ fn resolve_host_names(setting: &mut Setting) -> anyhow::Result<()> {
     let mut words = Vec::new();
     for word in setting.text.split_whitespace() {
         let host = word.trim_start_matches('-');
-        let is_name =
-            host.starts_with(|first: char| first.is_ascii_alphabetic()) && !host.contains(':');
-        if !is_name {
+        // An invalid address stays, for the error of the parameter.
+        let is_name = host.contains(|letter: char| letter.is_ascii_alphabetic());
+        if !is_name || host.contains(':') {
             words.push(word.to_owned());
             continue;
         }
 
         let is_optional = host != word;
-        let found = resolve_blocking(host).or_else(|why| {
-            if is_optional {
-                Ok(Vec::new())
-            } else {
-                Err(why)
-            }
-        });
-        let found = found.with_context(|| {
-            format!("{}: cannot resolve {host}; use an address", setting.place())
-        })?;
+        let found: BTreeSet<IpAddr> = match (host, 0).to_socket_addrs() {
+            Ok(addresses) => addresses.map(|address| address.ip()).collect(),
+            Err(_) if is_optional => continue,
+            Err(why) => bail!(
+                "{}: cannot resolve {host}; use an address: {why}",
+                setting.place()
+            ),
+        };
 
         let has_ipv4 = found.iter().any(|ip| ip.is_ipv4());
         for ip in found {

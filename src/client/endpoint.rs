@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io::{self, Read, Write};
-use std::net::{Ipv6Addr, SocketAddr, TcpStream};
+use std::net::{Ipv6Addr, TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,7 +12,6 @@ use anyhow::{Context, ensure};
 use rustls::{ClientConnection, StreamOwned};
 use url::Url;
 
-use crate::dns::resolve_blocking;
 use crate::tls::{self, TlsSocket};
 use larder_config::tls::TlsFiles;
 
@@ -220,7 +219,8 @@ impl BlockingSocket for TlsSocket {
 }
 
 impl Endpoint {
-    /// Connects. Each step of the socket fails after `timeout`.
+    /// Connects. Each step of the socket fails after `timeout`. The lookup of a host name has the
+    /// time limits of the system's resolver.
     ///
     /// # Errors
     /// One line for the user.
@@ -245,8 +245,8 @@ impl Endpoint {
 
 fn connect_tcp(host: &str, port: u16, timeout: Duration) -> io::Result<TcpStream> {
     let mut socket = Err(io::Error::other("no address"));
-    for address in resolve_blocking(host).map_err(io::Error::other)? {
-        socket = TcpStream::connect_timeout(&SocketAddr::new(address, port), timeout);
+    for address in (host.trim_matches(['[', ']']), port).to_socket_addrs()? {
+        socket = TcpStream::connect_timeout(&address, timeout);
         if socket.is_ok() {
             break;
         }

@@ -5,12 +5,10 @@
 //! connection  requests and replies
 //! topology    the primaries of a cluster with their slots
 //! tls         the certificates that a connection presents and accepts
-//! dns         host names
 //! ```
 #![warn(unreachable_pub)]
 
 pub mod connection;
-pub mod dns;
 pub mod endpoint;
 mod tls;
 pub mod topology;

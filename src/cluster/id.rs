@@ -22,6 +22,16 @@ pub struct NodeProcess {
     pub incarnation: u64,
 }
 
+/// The process that listens at an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Occupant {
+    Process(NodeProcess),
+    /// The port is closed, or belongs to no node of this cluster.
+    None,
+    /// There was no answer: the machine is gone or unreachable, or the process is suspended.
+    Unknown,
+}
+
 /// Id of a node, ordered by its bytes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub [u8; NODE_ID_BYTES]);

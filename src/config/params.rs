@@ -320,10 +320,10 @@ parameters! {
     "Cluster" {
         /// Whether this server is a cluster node. Setting `cluster-seeds` enables it too.
         cluster_enabled: bool = Param::typed("cluster-enabled", "no");
-        /// Other nodes to contact first: addresses or host names, all of whose addresses count,
-        /// with a port unless it is this node's `cluster-port`. The list may include this node. A
-        /// name that has never resolved delays the bootstrap of a new cluster by 30 seconds, and
-        /// without `dir` until it resolves.
+        /// Other nodes to contact first: addresses or host names, with a port unless it is this
+        /// node's `cluster-port`. A name may stand for several nodes, and the list may include this
+        /// one. A name that has never resolved delays the bootstrap of a new cluster by 30 seconds,
+        /// and without `dir` until it resolves.
         cluster_seeds: Vec<String> = Param::typed("cluster-seeds", "").many();
         /// Number of nodes that bootstrap a new cluster together. A node that finds an existing
         /// cluster of the same name joins it instead. With 1 and seeds, a node first searches for
@@ -351,8 +351,8 @@ parameters! {
         cluster_port: u16 = Param::integer("cluster-port", 0, 65535, "0");
         /// Addresses to listen on for the other nodes; empty for those of `bind`.
         cluster_bind: Vec<BindAddress> = Param::typed("cluster-bind", "").many();
-        /// Address to announce to clients and nodes. Empty to announce the address of `bind` to
-        /// clients and that of `cluster-bind` to nodes, or to detect it.
+        /// Address to announce to clients and nodes. Empty to announce an address of `bind` to
+        /// clients and one of `cluster-bind` to nodes, and loopback only if there is no other.
         cluster_announce_ip: String = Param::typed("cluster-announce-ip", "");
         /// Client port to announce; 0 for `port`.
         cluster_announce_port: u16 = Param::integer("cluster-announce-port", 0, 65535, "0");

@@ -11,8 +11,8 @@ use futures_util::future::LocalBoxFuture;
 use tokio::sync::{mpsc, watch};
 
 use super::node::{Node, NodeParts};
-use crate::control::bootstrap::{self, BootstrapContext};
-use crate::control::bootstrap_files::{self, BootstrapFileError};
+use crate::control::bootstrap::files::BootstrapFileError;
+use crate::control::bootstrap::{self, BootstrapContext, occupants};
 use crate::control::{
     admin, advertised_address, cleanup, controller, databases, departure, duplicate_nodes,
     reconnect, recovery, registration, status,
@@ -21,7 +21,7 @@ use crate::dispatch::RpcServer;
 use crate::events;
 use crate::gossip::membership::{Gossip, GossipConfig};
 use crate::gossip::metadata::NodeMetadata;
-use crate::gossip::seeds::{Seed, SeedError, Seeds, SystemResolver};
+use crate::gossip::seeds::{self, Seed, SeedError, Seeds};
 use crate::lease::grantor::LeaseGrantor;
 use crate::lease::{expiry, holder};
 use crate::probes;
@@ -42,6 +42,7 @@ use larder_base::clock::millis;
 use larder_base::format::FormatLevels;
 use larder_base::limits::BOOTSTRAP_MESSAGES_MAX;
 use larder_base::rng::Rng;
+use larder_base::sort::ColdSort;
 use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder_cluster::saved_node::SavedNode;
 use larder_cluster::slot_table::{ClientAddress, Member};
@@ -71,12 +72,10 @@ pub struct NodeConfig {
     pub node_timeout: Duration,
     /// Addresses on which the node accepts other nodes.
     pub listen: Vec<SocketAddr>,
-    /// The advertised address for other nodes.
+    /// The advertised address for other nodes. In place of a wildcard, the node advertises the
+    /// address of this machine, and follows its changes.
     pub peer_address: SocketAddr,
-    /// Whether `peer_address`, and the host of `client_address`, follow the address of this
-    /// machine.
-    pub detects_address: bool,
-    /// The advertised address for clients.
+    /// The advertised address for clients. Its host may be a wildcard, too.
     pub client_address: ClientAddress,
     /// Failure domain, over which the voters are spread.
     pub zone: String,
@@ -102,10 +101,28 @@ impl NodeConfig {
         }
     }
 
-    /// Sets the IP address that clients and other nodes get.
-    pub fn set_ip(&mut self, ip: IpAddr) {
-        self.peer_address.set_ip(ip);
-        self.client_address.host = ip.to_string();
+    /// Replaces the wildcards in the advertised addresses by an address of this machine.
+    async fn detect_addresses(&mut self, net: &dyn Net, seeds: &Seeds) {
+        let client_ip = self.client_address.host.parse().ok();
+        let client_wildcard = client_ip.filter(IpAddr::is_unspecified);
+        let listening = self.listen.iter().map(SocketAddr::ip);
+        let mut wildcards: Vec<IpAddr> = match client_wildcard {
+            _ if self.peer_address.ip().is_unspecified() => {
+                listening.filter(IpAddr::is_unspecified).collect()
+            }
+            Some(wildcard) => vec![wildcard],
+            None => return,
+        };
+        // More clients know IPv4.
+        wildcards.cold_sort_by_key(IpAddr::is_ipv6);
+
+        let ip = advertised_address::detect(net, &wildcards, seeds.clone()).await;
+        if self.peer_address.ip().is_unspecified() {
+            self.peer_address.set_ip(ip);
+        }
+        if client_wildcard.is_some() {
+            self.client_address.host = ip.to_string();
+        }
     }
 
     /// The properties that the node registers in the slot table.
@@ -206,14 +223,25 @@ pub fn start(
 
 async fn start_tasks(
     hub: Arc<Hub>,
-    config: NodeConfig,
+    mut config: NodeConfig,
     net: Arc<dyn Net>,
     threads: NodeThreads,
     mut rng: Rng,
 ) -> Result<Arc<Node>, StartError> {
+    let (joined, has_joined) = watch::channel(false);
+    let seeds = start_seeds(&config, &has_joined)?;
+    let follows_address = config.peer_address.ip().is_unspecified();
+    config.detect_addresses(&*net, &seeds).await;
+    tracing::info!(
+        "announcing {} to other nodes, and {} to clients",
+        config.peer_address,
+        config.client_address.host
+    );
+
     let dir = config.dir.as_deref();
     let levels = hub.config.load().format_levels();
-    let known_cluster = bootstrap_files::load_cluster_id(dir).map_err(StartError::BootstrapFile)?;
+    let known_cluster =
+        bootstrap::files::load_cluster_id(dir).map_err(StartError::BootstrapFile)?;
     if let Some((dir, saved)) = dir.zip(config.saved.as_ref())
         && known_cluster == Some(saved.table.cluster)
     {
@@ -250,8 +278,6 @@ async fn start_tasks(
     );
     let rpc = Arc::new(RpcClient::new(pool.clone()));
 
-    let (joined, has_joined) = watch::channel(false);
-    let seeds = start_seeds(&config, has_joined, &hub)?;
     let gossip_config = config.gossip(id, incarnation, rng.next_u64());
     let gossip = {
         let _runtime = raft.enter();
@@ -259,7 +285,7 @@ async fn start_tasks(
             gossip_config,
             pool.clone(),
             metadata_of(&member),
-            seeds.addresses(),
+            seeds.clone(),
         )
     };
 
@@ -332,16 +358,18 @@ async fn start_tasks(
         raft.spawn(async move { pool.serve(listener, server).await });
     }
 
+    let occupants = occupants::watch(Arc::clone(&node), Arc::clone(&net), seeds.clone());
     let context = BootstrapContext {
         node: Arc::clone(&node),
         known_cluster,
         seeds,
+        occupants,
         expected_nodes: config.expected_nodes,
         dir: config.dir,
         messages,
     };
     tokio::spawn(run_bootstrap(hub, context));
-    if config.detects_address {
+    if follows_address {
         tokio::spawn(advertised_address::track_changes(Arc::clone(&node), net));
     }
     raft.spawn(follow_cluster(Arc::clone(&node), joined));
@@ -351,8 +379,7 @@ async fn start_tasks(
 
 fn start_seeds(
     config: &NodeConfig,
-    has_joined: watch::Receiver<bool>,
-    hub: &Hub,
+    has_joined: &watch::Receiver<bool>,
 ) -> Result<Seeds, StartError> {
     let seeds = config
         .seeds
@@ -361,12 +388,7 @@ fn start_seeds(
     let seeds = seeds
         .collect::<Result<Vec<_>, _>>()
         .map_err(StartError::InvalidSeed)?;
-    Ok(Seeds::start(
-        seeds,
-        Arc::new(SystemResolver),
-        has_joined,
-        hub.clock.clone(),
-    ))
+    Ok(seeds::resolve_repeatedly(seeds, has_joined))
 }
 
 async fn listen(

@@ -638,7 +638,7 @@ fn unresolved_seeds_are_reported() {
     let mut said = String::new();
     wait_until("the seed is named", || {
         said = get(&http, "/readyz").1;
-        said.contains(&format!("cannot resolve seeds: no..such:{peers}: "))
+        said.contains(&format!("cannot resolve the seed no..such:{peers}: "))
     });
     assert!(said.contains("discovering: 1 of 2 nodes seen"), "{said}");
     // The client port reports the same, for users who do not know the metrics port.

@@ -13,7 +13,7 @@ mod secret;
 pub(crate) mod snapshot;
 pub(crate) mod users;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc;
@@ -36,9 +36,8 @@ use larder_config::types::BindAddress;
 use larder_hub::Hub;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder_hub::memory::allocator;
-use larder_peer::control::advertised_address;
+use larder_peer::control::advertised_address::is_usable_by_others;
 use larder_peer::gossip::metadata::is_safe_text;
-use larder_peer::gossip::seeds::{Seed, SystemResolver};
 use larder_peer::node::Node;
 use larder_peer::start::{NodeConfig, start as start_node};
 use larder_peer::tick;
@@ -152,7 +151,7 @@ pub(crate) fn start(
         .clone()
         .zip(file)
         .map(|(node, file)| LoadedSnapshot::new(hub, node, file));
-    let mut settings = NodeConfig {
+    let settings = NodeConfig {
         saved,
         ..settings(config, clients)?
     };
@@ -187,10 +186,6 @@ pub(crate) fn start(
         tick::start();
 
         runtime.block_on(async {
-            if settings.detects_address {
-                settings.set_ip(detect_own_ip(&settings).await);
-            }
-
             let listen = settings.listen.clone();
             let threads = NodeThreads::new(
                 replication
@@ -300,9 +295,8 @@ pub(super) fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Resul
     let listen = listen_addresses(config, clients, port)?;
     let (cluster_secret, accepted_secret) = secret::keys(config, &listen)?;
 
-    let known = announced_ips(config, clients, &listen)?;
-    let (peer_ip, client_ip) =
-        known.unwrap_or((Ipv4Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()));
+    let peer_ip = announced_ip(config, &listen, clients)?;
+    let client_ip = announced_ip(config, clients, &listen)?;
     let announced = |configured: u16, own: u16| if configured == 0 { own } else { configured };
     let outside_port = announced(
         config.cluster_announce_external_port,
@@ -323,7 +317,6 @@ pub(super) fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Resul
         node_timeout: config.node_timeout(),
         listen,
         peer_address: SocketAddr::new(peer_ip, announced(config.cluster_announce_bus_port, port)),
-        detects_address: known.is_none(),
         client_address: ClientAddress {
             host: client_ip.to_string(),
             port: announced(config.cluster_announce_port, client_port),
@@ -413,53 +406,39 @@ fn listen_addresses(
         .collect())
 }
 
-/// The addresses to announce, for nodes and for clients.
+/// The address to announce for the listeners `own`: those for nodes, or those for clients.
 ///
-/// `cluster-announce-ip` sets both. Otherwise each is the first listening address of its kind, so
-/// they may be in different networks. A wildcard address takes the other kind's; if both are
-/// wildcards, the result is `None` and the address must be detected.
-fn announced_ips(
+/// It is `cluster-announce-ip`, or else the first of their addresses that other machines can use.
+/// So nodes and clients may be in different networks. A wildcard takes such an address of the
+/// `other` listeners, or stays for the node to detect one. Loopback is the last choice.
+fn announced_ip(
     config: &Config,
-    clients: &[SocketAddr],
-    peers: &[SocketAddr],
-) -> anyhow::Result<Option<(IpAddr, IpAddr)>> {
-    if config.cluster_announce_ip.is_empty() {
-        let first = |served: &[SocketAddr]| {
-            served
-                .iter()
-                .map(SocketAddr::ip)
-                .find(|ip| !ip.is_unspecified())
-        };
-        let peer = first(peers);
-        let client = first(clients);
-        return Ok(peer.or(client).zip(client.or(peer)));
+    own: &[SocketAddr],
+    other: &[SocketAddr],
+) -> anyhow::Result<IpAddr> {
+    let configured = &config.cluster_announce_ip;
+    if !configured.is_empty() {
+        let invalid = |_| anyhow!("cluster-announce-ip: '{configured}' is not an IP address");
+        return configured.parse().map_err(invalid);
     }
-    let ip = config.cluster_announce_ip.parse();
-    ip.map(|ip| Some((ip, ip))).map_err(|_| {
-        anyhow!(
-            "cluster-announce-ip: '{}' is not an IP address",
-            config.cluster_announce_ip
-        )
-    })
-}
 
-/// This machine's address as other nodes see it; loopback on a machine without a network.
-async fn detect_own_ip(settings: &NodeConfig) -> IpAddr {
-    // Invalid seeds fail later in the start, with an error.
-    let seeds: Vec<Seed> = settings
-        .seeds
-        .iter()
-        .filter_map(|seed| Seed::parse(seed, settings.peer_address.port()).ok())
-        .collect();
-    let found = advertised_address::detect(&TcpNet, &SystemResolver, &seeds).await;
-    found.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+    let own_ips = || own.iter().map(SocketAddr::ip);
+    let is_covered = |ip: IpAddr| {
+        own_ips().any(|own| own == ip || own.is_unspecified() && own.is_ipv4() == ip.is_ipv4())
+    };
+    own_ips()
+        .chain(other.iter().map(SocketAddr::ip))
+        .find(|ip| is_usable_by_others(*ip) && is_covered(*ip))
+        .or_else(|| own_ips().find(IpAddr::is_unspecified))
+        .or_else(|| own_ips().chain(other.iter().map(SocketAddr::ip)).next())
+        .context("the node listens on no address")
 }
 
 #[cfg(test)]
 mod tests {
     use std::net::SocketAddr;
 
-    use super::settings;
+    use super::{announced_ip, settings};
     use larder_base::limits::CLUSTER_NAME_MAX_BYTES;
     use larder_config::Config;
     use larder_config::types::BindAddress;
@@ -483,43 +462,41 @@ mod tests {
             .collect()
     }
 
-    /// The announced addresses when nodes are served at `nodes` and clients at `client`.
-    fn announced(nodes: &[&str], client: &str) -> (SocketAddr, String, bool) {
-        let settings = of(|config| config.cluster_bind = bound(nodes), client).expect("settings");
-        (
-            settings.peer_address,
-            settings.client_address.host,
-            settings.detects_address,
-        )
+    #[test]
+    fn announced_addresses_follow_the_listeners() {
+        // A wildcard in the result is detected later.
+        for (own, other, expected) in [
+            ("127.0.0.1 ::1", "10.0.0.1", "127.0.0.1"),
+            ("127.0.0.1 10.0.0.1", "", "10.0.0.1"),
+            ("10.0.0.1", "10.1.0.1", "10.0.0.1"),
+            ("0.0.0.0", "127.0.0.1 10.1.0.1", "10.1.0.1"),
+            ("0.0.0.0", "fd00::1", "0.0.0.0"),
+            ("0.0.0.0", "127.0.0.1", "0.0.0.0"),
+            ("::1 0.0.0.0", "", "0.0.0.0"),
+        ] {
+            let listeners = |ips: &str| -> Vec<SocketAddr> {
+                let at = |ip: &str| SocketAddr::new(ip.parse().expect("an address"), 1);
+                ips.split_whitespace().map(at).collect()
+            };
+            let announced = announced_ip(&Config::default(), &listeners(own), &listeners(other));
+            assert_eq!(
+                announced.expect("an address").to_string(),
+                expected,
+                "{own}"
+            );
+        }
     }
 
     #[test]
-    fn announced_addresses_follow_the_listeners() {
-        let at = |ip: &str, host: &str| {
-            (
-                SocketAddr::new(ip.parse().expect("an address"), 9),
-                host.to_owned(),
-                false,
-            )
-        };
-        assert_eq!(announced(&[], "127.0.0.1:7"), at("127.0.0.1", "127.0.0.1"));
-        assert_eq!(
-            announced(&["127.0.0.2"], "127.0.0.1:7"),
-            at("127.0.0.2", "127.0.0.1")
-        );
-        assert_eq!(
-            announced(&["127.0.0.2"], "0.0.0.0:7"),
-            at("127.0.0.2", "127.0.0.2")
-        );
-        assert_eq!(
-            announced(&["*"], "127.0.0.1:7"),
-            at("127.0.0.1", "127.0.0.1")
-        );
-        assert!(announced(&["*"], "0.0.0.0:7").2, "both must be detected");
+    fn optional_addresses_that_the_machine_lacks_are_left_out() {
         // 192.0.2.0/24 is reserved for documentation.
+        let partly = of(
+            |config| config.cluster_bind = bound(&["-192.0.2.1", "127.0.0.2"]),
+            "127.0.0.1:7",
+        );
         assert_eq!(
-            announced(&["-192.0.2.1", "127.0.0.2"], "127.0.0.1:7"),
-            at("127.0.0.2", "127.0.0.1")
+            partly.expect("settings").peer_address.to_string(),
+            "127.0.0.2:9"
         );
         let nowhere = of(
             |config| config.cluster_bind = bound(&["-192.0.2.1"]),

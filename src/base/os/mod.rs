@@ -17,6 +17,7 @@ mod allocator;
 mod linux;
 #[cfg(any(test, not(target_os = "linux")))]
 mod portable;
+pub mod resolver;
 
 use std::fs::{File, read_dir};
 use std::io;

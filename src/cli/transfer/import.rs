@@ -278,6 +278,7 @@ impl LiveImport {
             port: None,
             attempts: ATTEMPTS,
             report: &report,
+            warn: &report,
         };
         let mut copier = Copier::new(NetworkTarget::open(server, true)?, self.only_db, is_only);
         match follow(&options, &mut copier, &source.progress, &Clock::system()) {

@@ -8,9 +8,9 @@
 //! - A later process of the proposer with the same data directory reports that no cluster was
 //!   created.
 //! - The proposer has no data directory, is not visible, and another process has its address. Or
-//!   that address has been no seed's for [`BootstrapConfig::missing_nodes_timeout`]. The
-//!   proposer's state is lost then, but others may know that it created a cluster. So later
-//!   promises of this node count as not durable.
+//!   it has been invisible for [`BootstrapConfig::missing_nodes_timeout`], and all seeds are other
+//!   nodes. The proposer's state is lost then, but others may know that it created a cluster. So
+//!   later promises of this node count as not durable.
 //!
 //! These sets of promises suffice if `expected_nodes` are expected:
 //! - Durable promises, for which both nodes have a data directory: from all expected nodes, or from
@@ -20,7 +20,8 @@
 //!   majority is not enough. The one node that two majorities share may restart in between, forget
 //!   its promise, and help to create a second cluster.
 //!
-//! Unknown seeds delay or prevent the bootstrap:
+//! Seeds are counted as nodes, not as addresses: see [`seeds`]. Unknown seeds delay or prevent the
+//! bootstrap:
 //! - A seed name that has never resolved may stand for nodes that already have a cluster. No
 //!   cluster is created during the timeout, and then the name counts as a missing seed. Nodes with
 //!   data directories go on if they are a majority of all seeds. Others wait until the name
@@ -47,13 +48,17 @@
 //! Messages may be lost, repeated, delayed and reordered. It stores at most one promise per visible
 //! node, and answers a message with at most one message to each of them.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod progress;
+pub mod seeds;
+
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::id::{ClusterId, NodeId};
+use self::seeds::{ResolvedSeed, SeedNodes};
+use super::id::{ClusterId, NodeId, Occupant};
 use super::voters::voter_count;
 use larder_base::clock::BootTime;
 use larder_base::limits::{GOSSIP_SEED_PERIOD, PEER_BACKOFF};
@@ -103,11 +108,17 @@ pub struct BootstrapPeer {
 pub struct BootstrapView<'a> {
     /// Live nodes with the same cluster name.
     pub peers: &'a [BootstrapPeer],
-    /// Addresses to which the seed names have resolved.
-    pub seeds: &'a [SocketAddr],
-    /// Number of seed names that have never resolved. If there are neither names nor addresses,
-    /// this node is the only seed.
-    pub unresolved_names: usize,
+    /// If there is none, this node is the only seed.
+    pub seeds: &'a [ResolvedSeed],
+    /// The last answers from the addresses of the seeds and the peers.
+    pub occupants: &'a BTreeMap<SocketAddr, Occupant>,
+}
+
+impl BootstrapView<'_> {
+    /// Whether the name of a seed has never resolved.
+    fn has_unresolved_name(&self) -> bool {
+        self.seeds.iter().any(|seed| seed.addresses.is_empty())
+    }
 }
 
 /// Message between nodes without a cluster.
@@ -215,7 +226,7 @@ pub struct Bootstrap {
     /// Nodes that promised in the current round, and whether durably; `None` outside a round.
     promises: Option<BTreeMap<NodeId, bool>>,
     /// Voters of the cluster that this node is creating.
-    chosen_voters: Vec<(NodeId, SocketAddr)>,
+    chosen_voters: Vec<Supporter>,
     done: bool,
 }
 
@@ -243,7 +254,7 @@ impl Bootstrap {
         &mut self,
         view: BootstrapView<'_>,
     ) -> Option<Vec<BootstrapAction>> {
-        let is_gone = |&&(id, address): &&(NodeId, SocketAddr)| {
+        let is_gone = |&&Supporter { id, address, .. }: &&Supporter| {
             let is_seen = id == self.config.id || view.peers.iter().any(|peer| peer.id == id);
             !is_seen && view.peers.iter().any(|peer| peer.address == address)
         };
@@ -351,67 +362,33 @@ impl Bootstrap {
         out
     }
 
-    /// Describes for operators what the bootstrap is waiting for.
-    pub fn describe_progress(&self, view: BootstrapView<'_>) -> String {
-        let seeds = self.seeds(view);
-        let seen = |seed: &&SocketAddr| {
-            **seed == self.config.address || view.peers.iter().any(|peer| peer.address == **seed)
-        };
-        let missing: Vec<String> = seeds
-            .iter()
-            .filter(|seed| !seen(seed))
-            .map(|seed| seed.to_string())
-            .collect();
-
-        let mut text = format!(
-            "{} of {} nodes seen",
-            view.peers.len() + 1,
-            self.config.expected_nodes.max(1)
-        );
-        if !missing.is_empty() {
-            text.push_str(&format!(", unreachable seeds: {}", missing.join(" ")));
+    /// The node that answers at an address, or else the one that announces it. A node behind a NAT
+    /// may not reach its own address.
+    fn node_at(&self, view: BootstrapView<'_>, address: SocketAddr) -> Option<NodeId> {
+        if let Some(Occupant::Process(process)) = view.occupants.get(&address) {
+            return Some(process.id);
         }
-
-        if view.unresolved_names > 0 {
-            text.push_str(&format!(
-                ", unresolved seed names: {}",
-                view.unresolved_names
-            ));
-            if seeds.is_empty() || !self.is_durable() {
-                text.push_str(" (no cluster is created without them)");
-            }
+        if address == self.config.address {
+            return Some(self.config.id);
         }
-
-        match (&self.promises, self.persisted.promise) {
-            (Some(promises), _) => {
-                text.push_str(&format!(", {} promises received", promises.len() + 1))
-            }
-            (None, Some(promise)) => {
-                text.push_str(&format!(
-                    ", waiting for node {} at {}",
-                    promise.proposer.short(),
-                    promise.address
-                ));
-            }
-            (None, None) => {}
-        }
-
-        text
+        // Gossip shows the earlier process at an address for a while.
+        let there = view.peers.iter().filter(|peer| peer.address == address);
+        Some(there.max_by_key(|peer| peer.incarnation)?.id)
     }
 
-    fn seeds(&self, view: BootstrapView<'_>) -> BTreeSet<SocketAddr> {
-        if view.seeds.is_empty() && view.unresolved_names == 0 {
-            return BTreeSet::from([self.config.address]);
+    fn seeds(&self, view: BootstrapView<'_>) -> SeedNodes {
+        let mut seeds = SeedNodes::count(view.seeds, |address| self.node_at(view, address));
+        if view.seeds.is_empty() {
+            seeds.found.insert(self.config.id);
         }
-        view.seeds.iter().copied().collect()
+        seeds
     }
 
     /// Whether this node is a seed and no seed with a lower id is visible.
     fn is_lowest_seed(&self, view: BootstrapView<'_>) -> bool {
-        let seeds = self.seeds(view);
-        let lower =
-            |peer: &BootstrapPeer| peer.id < self.config.id && seeds.contains(&peer.address);
-        seeds.contains(&self.config.address) && !view.peers.iter().any(lower)
+        let seeds = self.seeds(view).found;
+        let lower = |peer: &BootstrapPeer| peer.id < self.config.id && seeds.contains(&peer.id);
+        seeds.contains(&self.config.id) && !view.peers.iter().any(lower)
     }
 
     fn set_promise(&mut self, promise: Option<Promise>, out: &mut Vec<BootstrapAction>) {
@@ -553,9 +530,9 @@ impl Bootstrap {
                 .iter()
                 .any(|peer| peer.address == promise.address);
             let unseen_for = now.since(self.proposer_seen_at);
-            let address_dropped = !self.seeds(view).contains(&promise.address)
-                && unseen_for >= self.config.missing_nodes_timeout;
-            if replaced || address_dropped {
+            let seeds = self.seeds(view);
+            let is_no_seed = seeds.missing == 0 && !seeds.found.contains(&promise.proposer);
+            if replaced || is_no_seed && unseen_for >= self.config.missing_nodes_timeout {
                 self.persisted.has_revoked_promise = true;
                 self.set_promise(None, out);
             }
@@ -600,10 +577,12 @@ impl Bootstrap {
     /// Time after the start before which this node must not create a cluster.
     fn bootstrap_delay(&self, view: BootstrapView<'_>) -> Duration {
         let is_alone = view.seeds.is_empty() && view.peers.is_empty();
-        match view.unresolved_names {
-            0 if self.config.expected_nodes > 1 || is_alone => Duration::ZERO,
-            0 => self.config.discovery,
-            _ => self.config.missing_nodes_timeout,
+        if view.has_unresolved_name() {
+            self.config.missing_nodes_timeout
+        } else if self.config.expected_nodes > 1 || is_alone {
+            Duration::ZERO
+        } else {
+            self.config.discovery
         }
     }
 
@@ -620,99 +599,80 @@ impl Bootstrap {
             return;
         }
 
-        // Only visible nodes count: a dead process can neither vote nor keep its promise.
-        let mut promised = vec![(
-            self.config.id,
-            self.config.address,
-            self.is_promise_durable(self.config.durable),
-        )];
-        promised.extend(view.peers.iter().filter_map(|peer| {
-            promises
-                .get(&peer.id)
-                .map(|&durable| (peer.id, peer.address, durable))
-        }));
-
         let waited = now.since(self.started_at);
         if waited < self.bootstrap_delay(view) {
             return;
         }
 
+        // Only visible nodes count: a dead process can neither vote nor keep its promise.
+        let mut promised = vec![Supporter {
+            id: self.config.id,
+            address: self.config.address,
+            durable: self.is_durable(),
+        }];
+        promised.extend(view.peers.iter().filter_map(|peer| {
+            Some(Supporter {
+                id: peer.id,
+                address: peer.address,
+                durable: *promises.get(&peer.id)?,
+            })
+        }));
+
         let seeds = self.seeds(view);
         let expected_nodes = self.config.expected_nodes.max(1);
-        let all_seeds = seeds.len() + view.unresolved_names;
-        if !may_bootstrap(
-            &promised,
-            &seeds,
-            all_seeds,
-            expected_nodes,
-            waited >= self.config.missing_nodes_timeout,
-        ) {
+        let all_present =
+            promised.len() >= expected_nodes && seeds_among(&promised, &seeds) == seeds.total();
+        let needed = if waited >= self.config.missing_nodes_timeout {
+            expected_nodes / 2 + 1
+        } else {
+            expected_nodes
+        };
+        let durable: Vec<Supporter> = promised
+            .iter()
+            .filter(|node| node.durable)
+            .copied()
+            .collect();
+        let has_majority =
+            durable.len() >= needed && 2 * seeds_among(&durable, &seeds) > seeds.total();
+        if !all_present && !has_majority {
             return;
         }
-        let all_present = are_all_present(&promised, &seeds, all_seeds, expected_nodes);
+
+        let mut members: Vec<NodeId> = promised.iter().map(|node| node.id).collect();
+        members.cold_sort();
 
         // This node comes first, because it has the Raft log. Seeds follow, because every other
         // proposer would need their promise.
-        let mut voters = promised.clone();
-        voters.cold_sort_by_key(|&(id, address, _)| {
-            (id != self.config.id, !seeds.contains(&address), id)
+        promised.cold_sort_by_key(|&Supporter { id, .. }| {
+            (id != self.config.id, !seeds.found.contains(&id), id)
         });
-        voters.truncate(voter_count(promised.len()));
-        let mut members: Vec<NodeId> = promised.iter().map(|&(id, ..)| id).collect();
-        members.cold_sort();
+        promised.truncate(voter_count(members.len()));
 
         self.done = true;
-        self.chosen_voters = voters
-            .into_iter()
-            .map(|(id, address, _)| (id, address))
-            .collect();
-        let voters = self.chosen_voters.iter().map(|(id, _)| *id).collect();
         out.push(BootstrapAction::CreateCluster {
-            voters,
+            voters: promised.iter().map(|node| node.id).collect(),
             members,
             all_present,
         });
+        self.chosen_voters = promised;
     }
 }
 
-/// Whether the promises suffice to create a cluster. Each has the node's id and address and whether
-/// it is durable. `seeds` are the resolved ones, and `all_seeds` counts the unresolved names, too.
-fn may_bootstrap(
-    promised: &[(NodeId, SocketAddr, bool)],
-    seeds: &BTreeSet<SocketAddr>,
-    all_seeds: usize,
-    expected_nodes: usize,
-    timed_out: bool,
-) -> bool {
-    let durable_promises = promised.iter().filter(|&&(_, _, durable)| durable);
-    let durable_seeds = seeds_among(durable_promises.clone(), seeds);
-    let majority = |of: usize| of / 2 + 1;
-    let needed = if timed_out {
-        majority(expected_nodes)
-    } else {
-        expected_nodes
-    };
-    are_all_present(promised, seeds, all_seeds, expected_nodes)
-        || (durable_promises.count() >= needed && durable_seeds >= majority(all_seeds))
-}
-
-/// Whether all expected nodes and all seeds have promised.
-fn are_all_present(
-    promised: &[(NodeId, SocketAddr, bool)],
-    seeds: &BTreeSet<SocketAddr>,
-    all_seeds: usize,
-    expected_nodes: usize,
-) -> bool {
-    promised.len() >= expected_nodes && seeds_among(promised.iter(), seeds) == all_seeds
+/// A node that has promised to this one.
+#[derive(Clone, Copy, Debug)]
+struct Supporter {
+    id: NodeId,
+    address: SocketAddr,
+    /// Whether the promise survives a restart of both nodes.
+    durable: bool,
 }
 
 /// Number of seeds among these nodes.
-fn seeds_among<'a>(
-    promised: impl Iterator<Item = &'a (NodeId, SocketAddr, bool)>,
-    seeds: &BTreeSet<SocketAddr>,
-) -> usize {
-    let addresses: BTreeSet<SocketAddr> = promised.map(|&(_, address, _)| address).collect();
-    seeds.intersection(&addresses).count()
+fn seeds_among(nodes: &[Supporter], seeds: &SeedNodes) -> usize {
+    nodes
+        .iter()
+        .filter(|node| seeds.found.contains(&node.id))
+        .count()
 }
 
 /// Existing cluster with the most visible members; ties go to the lowest id.

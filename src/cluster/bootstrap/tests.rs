@@ -7,16 +7,17 @@
 //! know the result.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::super::voters::voter_count;
+use super::seeds::ResolvedSeed;
 use super::{
     Bootstrap, BootstrapAction, BootstrapConfig, BootstrapMessage, BootstrapPeer, BootstrapView,
     PersistedState, SenderIdentity,
 };
 use super::{DISCOVERY, MISSING_NODES_TIMEOUT, RETRY};
-use crate::id::{ClusterId, NodeId};
+use crate::id::{ClusterId, NodeId, NodeProcess, Occupant};
 use larder_base::clock::{BootTime, millis};
 use larder_base::rng::Rng;
 
@@ -37,11 +38,38 @@ struct Node {
     process: Option<Bootstrap>,
 }
 
+/// The form in which the nodes are given as seeds.
+#[derive(Clone, Copy, PartialEq)]
+enum Naming {
+    Addresses,
+    /// Each seed has a name with its [`aliases`].
+    NameForEach,
+    /// One name has the aliases of all seeds.
+    NameForAll,
+}
+
+/// Further addresses of the node that announces `address`. It listens on the two of IPv4, and not
+/// on the one of IPv6.
+fn aliases(address: SocketAddr) -> [SocketAddr; 3] {
+    let number = match address.ip() {
+        IpAddr::V4(ip) => ip.octets()[3],
+        IpAddr::V6(_) => unreachable!("nodes announce addresses of IPv4"),
+    };
+    [
+        IpAddr::from([10, 1, 0, number]),
+        IpAddr::from([10, 2, 0, number]),
+        IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, u16::from(number)]),
+    ]
+    .map(|ip| SocketAddr::new(ip, address.port()))
+}
+
 struct World {
     now: BootTime,
     rng: Rng,
     expect: usize,
+    /// The announced addresses of the nodes that are seeds.
     seeds: Vec<SocketAddr>,
+    naming: Naming,
     nodes: Vec<Node>,
     /// For each node, the seeds whose names have not resolved there, as a bit set of seed indices.
     hidden: Vec<u32>,
@@ -81,6 +109,7 @@ impl World {
             rng: Rng::seeded(seed),
             expect,
             seeds: (0..count).map(address).collect(),
+            naming: Naming::Addresses,
             nodes: Vec::new(),
             hidden: vec![0; count],
             hidden_at_start: 0,
@@ -187,20 +216,42 @@ impl World {
             .collect()
     }
 
-    /// Seeds that the node has resolved, and the number of unresolved ones.
-    fn seeds(&self, place: usize) -> (Vec<SocketAddr>, usize) {
-        let is_known = |seed: &usize| self.hidden[place] >> seed & 1 == 0;
-        let known: Vec<SocketAddr> = (0..self.seeds.len())
-            .filter(is_known)
-            .map(|seed| self.seeds[seed])
-            .collect();
-        let unresolved = self.seeds.len() - known.len();
-        (known, unresolved)
+    /// The seeds as the node has resolved them, and the nodes that answer it at their aliases.
+    fn seeds(&self, place: usize) -> (Vec<ResolvedSeed>, BTreeMap<SocketAddr, Occupant>) {
+        let mut seeds: Vec<ResolvedSeed> = Vec::new();
+        for (index, &address) in self.seeds.iter().enumerate() {
+            if index == 0 || self.naming != Naming::NameForAll {
+                seeds.push(ResolvedSeed {
+                    name: format!("seed-{index}"),
+                    ..ResolvedSeed::default()
+                });
+            }
+            let last = seeds.len() - 1;
+            match self.naming {
+                _ if self.hidden[place] >> last & 1 == 1 => {}
+                Naming::Addresses => seeds[last].addresses.push(address),
+                _ => seeds[last].addresses.extend(aliases(address)),
+            }
+        }
+
+        let mut occupants = BTreeMap::new();
+        for (other, node) in self.nodes.iter().enumerate() {
+            let is_linked = self.linked[place][other] && self.linked[other][place];
+            if self.naming != Naming::Addresses && is_linked && node.process.is_some() {
+                let process = Occupant::Process(NodeProcess {
+                    id: node.id,
+                    incarnation: node.incarnation,
+                });
+                let answers = [process, process, Occupant::None];
+                occupants.extend(aliases(node.address).into_iter().zip(answers));
+            }
+        }
+        (seeds, occupants)
     }
 
     fn describe_progress(&self, place: usize) -> String {
         let peers = self.peers(place);
-        let (seeds, unresolved) = self.seeds(place);
+        let (seeds, occupants) = self.seeds(place);
         let process = self.nodes[place]
             .process
             .as_ref()
@@ -208,7 +259,7 @@ impl World {
         process.describe_progress(BootstrapView {
             peers: &peers,
             seeds: &seeds,
-            unresolved_names: unresolved,
+            occupants: &occupants,
         })
     }
 
@@ -313,11 +364,11 @@ impl World {
     /// Continues a creation until its proposer knows the cluster.
     fn continue_creation(&mut self, place: usize) {
         let peers = self.peers(place);
-        let (seeds, unresolved) = self.seeds(place);
+        let (seeds, occupants) = self.seeds(place);
         let view = BootstrapView {
             peers: &peers,
             seeds: &seeds,
-            unresolved_names: unresolved,
+            occupants: &occupants,
         };
         let node = &mut self.nodes[place];
         if let Some(cluster) = super::find_cluster(view) {
@@ -373,11 +424,11 @@ impl World {
         act: impl FnOnce(&mut Bootstrap, BootTime, BootstrapView<'_>) -> Vec<BootstrapAction>,
     ) {
         let peers = self.peers(place);
-        let (seeds, unresolved) = self.seeds(place);
+        let (seeds, occupants) = self.seeds(place);
         let view = BootstrapView {
             peers: &peers,
             seeds: &seeds,
-            unresolved_names: unresolved,
+            occupants: &occupants,
         };
         let now = self.now;
         // A member does not bootstrap, nor does a process that finds its cluster in the data
@@ -445,11 +496,10 @@ fn no_cluster_is_created_while_no_seed_resolves() {
             world.hidden = vec![0b11; 2];
             world.run_ms(3 * millis(MISSING_NODES_TIMEOUT));
             assert!(world.creations.is_empty());
-            let waiting = "unresolved seed names: 2 (no cluster is created without them)";
+            let progress = world.describe_progress(0);
             assert!(
-                world.describe_progress(0).ends_with(waiting),
-                "{}",
-                world.describe_progress(0)
+                progress.contains("cannot resolve the seed seed-1: "),
+                "{progress}"
             );
             world.hidden = vec![0; 2];
             world.run_ms(3_000);
@@ -537,7 +587,8 @@ fn a_majority_with_data_directories_goes_on_after_the_timeout() {
     assert_eq!(world.created.len(), 0);
     assert_eq!(
         world.describe_progress(1),
-        "2 of 3 nodes seen, unreachable seeds: 10.0.0.1:16379, 2 promises received"
+        "2 of 3 nodes seen; unreachable seed seed-0: no answer from 10.0.0.1:16379; \
+         without dir, all seeds must take part; 2 promises received"
     );
 }
 
@@ -676,6 +727,7 @@ fn random_faults(seed: u64) {
     if all_expected {
         world.seeds.truncate(1 + rng.below(count as u64) as usize);
     }
+    world.naming = [Naming::Addresses, Naming::NameForEach, Naming::NameForAll][seed as usize % 3];
     world.lost = rng.below(60);
     world.delay_max_ms = 1 + rng.below(3_000);
     cut_at_random(&mut world, &mut rng);

@@ -4,50 +4,61 @@
 //! The address is the local end of the route to other nodes: to the seeds at startup, and to the
 //! members after that. DNS answers are not used, because they may name this machine's address in
 //! another network. An isolated node keeps its address, whatever other routes it has. Only a node
-//! whose lease is renewed is known to reach others.
+//! whose lease is renewed is known to reach others. Loopback is the last choice, because a route
+//! to it says nothing: many systems resolve their own name to a loopback address.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::gossip::seeds::{self, Resolver, Seed};
+use crate::gossip::seeds::Seeds;
 use crate::node::Node;
 use crate::tick;
 use crate::transport::net::Net;
 use larder_base::clock::BootTime;
 use larder_base::limits::{
-    ADVERTISED_ADDRESS_CHECK, ADVERTISED_ADDRESS_PEERS_MAX, ADVERTISED_ADDRESS_START, SEEDS_BACKOFF,
+    ADVERTISED_ADDRESS_CHECK, ADVERTISED_ADDRESS_PEERS_MAX, ADVERTISED_ADDRESS_START,
 };
+use larder_cluster::bootstrap::seeds::ResolvedSeed;
 
-/// Reserved for documentation (RFC 5737), so no host has it. Its route is the default route.
-const PROBE_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
+/// Reserved for documentation (RFC 5737 and RFC 3849), so no host has them. Their routes are the
+/// default routes.
+const PROBE_ADDRESSES: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)),
+    IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
+];
 
-/// Returns the local address of the route to the first seed that resolves, or else that of the
-/// default route.
-pub async fn detect(net: &dyn Net, resolver: &dyn Resolver, seeds: &[Seed]) -> Option<IpAddr> {
-    let towards_seeds = async {
-        loop {
-            for seed in seeds {
-                let found = seeds::resolve(resolver, seed).await.unwrap_or_default();
-                if let Some(ip) = found.into_iter().find_map(|to| net.local_ip_for(to)) {
-                    return ip;
-                }
-            }
-            sleep(*SEEDS_BACKOFF.start()).await;
-        }
+/// Returns the local address of the route to most seeds, or else that of the default route, or else
+/// loopback. It is of the family of one of the `wildcards`, on which the node listens. They are in
+/// the order of preference.
+pub(crate) async fn detect(net: &dyn Net, wildcards: &[IpAddr], mut seeds: Seeds) -> IpAddr {
+    let towards = |targets: &[SocketAddr]| {
+        wildcards
+            .iter()
+            .find_map(|any| source_for(net, *any, targets.iter().copied()))
     };
-    let limit = if seeds.is_empty() {
-        Duration::ZERO
-    } else {
-        ADVERTISED_ADDRESS_START
+    let towards_seeds = |seeds: &[ResolvedSeed]| {
+        let addresses = seeds.iter().flat_map(|seed| &seed.addresses);
+        towards(&addresses.copied().collect::<Vec<_>>())
     };
-    timeout(limit, towards_seeds)
-        .await
-        .ok()
-        .or_else(|| net.local_ip_for(PROBE_ADDRESS))
+
+    // The names of nodes that start at the same time may appear in DNS a moment later.
+    let is_enough = |seeds: &Vec<ResolvedSeed>| {
+        let mut unresolved = seeds.iter().filter(|seed| seed.addresses.is_empty());
+        let has_route = towards_seeds(seeds).is_some();
+        unresolved.all(|seed| has_route && seed.failure.is_some())
+    };
+    drop(timeout(ADVERTISED_ADDRESS_START, seeds.wait_for(is_enough)).await);
+
+    let loopback = match wildcards.first() {
+        Some(IpAddr::V6(_)) => Ipv6Addr::LOCALHOST.into(),
+        _ => Ipv4Addr::LOCALHOST.into(),
+    };
+    towards_seeds(&seeds.borrow())
+        .or_else(|| towards(&PROBE_ADDRESSES.map(|ip| SocketAddr::new(ip, 9))))
+        .unwrap_or(loopback)
 }
 
 /// Changes the advertised address when the local one has changed and other nodes are reachable from
@@ -67,7 +78,8 @@ pub(crate) async fn track_changes(node: Arc<Node>, net: Arc<dyn Net>) {
             .iter()
             .filter(|member| member.id != node.id())
             .map(|member| member.peer_address);
-        found = match (changed_address(&*net, before, others), found) {
+        let changed = source_for(&*net, before, others).filter(|ip| *ip != before);
+        found = match (changed, found) {
             (Some(ip), Some((known, since))) if ip == known => {
                 if lease_end > since {
                     tracing::warn!("advertised address changed from {before} to {ip}");
@@ -82,33 +94,42 @@ pub(crate) async fn track_changes(node: Arc<Node>, net: Arc<dyn Net>) {
     }
 }
 
-/// Returns the local address of the route to most other nodes, if it differs from `before`.
-fn changed_address(
+/// Returns the local address of the route to most of the `targets` that are of the family of
+/// `current`, which wins a tie. It is never a loopback address.
+fn source_for(
     net: &dyn Net,
-    before: IpAddr,
-    others: impl Iterator<Item = SocketAddr>,
+    current: IpAddr,
+    targets: impl Iterator<Item = SocketAddr>,
 ) -> Option<IpAddr> {
-    let alike = others.filter(|other| other.is_ipv4() == before.is_ipv4());
+    let alike = targets.filter(|target| target.is_ipv4() == current.is_ipv4());
     let mut sources: BTreeMap<IpAddr, usize> = BTreeMap::new();
     for ip in alike
+        .filter_map(|target| net.local_ip_for(target))
+        .filter(|ip| is_usable_by_others(*ip))
         .take(ADVERTISED_ADDRESS_PEERS_MAX)
-        .filter_map(|other| net.local_ip_for(other))
     {
         *sources.entry(ip).or_default() += 1;
     }
-    let (most, _) = sources
+    let most = sources
         .into_iter()
-        .max_by_key(|&(ip, count)| (count, ip == before))?;
-    (most != before).then_some(most)
+        .max_by_key(|&(ip, count)| (count, ip == current));
+    Some(most?.0)
+}
+
+/// Whether other machines can connect to a local address as it is.
+pub fn is_usable_by_others(ip: IpAddr) -> bool {
+    // A link-local address of IPv6 needs the name of an interface.
+    let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    !ip.is_loopback() && !ip.is_unspecified() && !is_link_local
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{PROBE_ADDRESS, changed_address, detect};
-    use crate::gossip::seeds::{ResolveError, Resolver, Seed};
+    use super::{detect, source_for};
     use crate::transport::net::{AsyncSocket, BoxFuture, Net, PeerListener};
     use std::io;
     use std::net::{IpAddr, SocketAddr};
+    use tokio::sync::watch;
 
     /// Local addresses by the first three bytes of a destination.
     struct Routes(Vec<([u8; 3], IpAddr)>);
@@ -131,30 +152,6 @@ mod tests {
         }
     }
 
-    /// Resolves a single name.
-    struct One;
-
-    impl Resolver for One {
-        fn resolve_host<'a>(
-            &'a self,
-            name: &'a str,
-        ) -> BoxFuture<'a, Result<Vec<IpAddr>, ResolveError>> {
-            let found = if name == "larder" {
-                Ok(vec![ip("10.0.1.7")])
-            } else {
-                Err(ResolveError::NoAddress)
-            };
-            Box::pin(async move { found })
-        }
-
-        fn resolve_service<'a>(
-            &'a self,
-            _: &'a str,
-        ) -> BoxFuture<'a, Result<Vec<(String, u16)>, ResolveError>> {
-            Box::pin(async { Err(ResolveError::NoAddress) })
-        }
-    }
-
     fn ip(text: &str) -> IpAddr {
         text.parse().unwrap_or_else(|_| panic!("{text}"))
     }
@@ -164,28 +161,28 @@ mod tests {
             ([10, 0, 1], ip("10.0.1.2")),
             ([10, 0, 2], ip("10.0.2.2")),
             ([192, 0, 2], ip("10.0.3.2")),
+            ([127, 0, 1], ip("127.0.0.1")),
         ])
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_route_to_a_seed_gives_the_address() {
-        let found = async |names: &[&str]| {
-            let seeds: Vec<Seed> = names
-                .iter()
-                .filter_map(|name| Seed::parse(name, 1).ok())
-                .collect();
-            detect(&routes(), &One, &seeds).await
+        let found = async |routes: Routes, wildcard: &str, seeds: &[&str]| {
+            let seeds = seeds.iter().map(|seed| SocketAddr::new(ip(seed), 1).into());
+            let (_sender, seeds) = watch::channel(seeds.collect());
+            detect(&routes, &[ip(wildcard)], seeds).await.to_string()
         };
-        assert_eq!(found(&["unknown", "larder"]).await, Some(ip("10.0.1.2")));
-        assert_eq!(found(&["10.0.2.9:1"]).await, Some(ip("10.0.2.2")));
-        assert_eq!(
-            found(&["unknown"]).await,
-            Some(ip("10.0.3.2")),
-            "the default route"
-        );
-        assert_eq!(found(&[]).await, Some(ip("10.0.3.2")));
-        assert_eq!(detect(&Routes(Vec::new()), &One, &[]).await, None);
-        assert!(PROBE_ADDRESS.ip().is_ipv4());
+        for (seeds, expected) in [
+            (&["10.0.2.9"][..], "10.0.2.2"),
+            (&["127.0.1.1", "10.0.1.7"], "10.0.1.2"),
+            (&["10.0.2.2", "10.0.1.7", "10.0.1.8"], "10.0.1.2"),
+            (&["127.0.1.1"], "10.0.3.2"),
+            (&[], "10.0.3.2"),
+        ] {
+            assert_eq!(found(routes(), "0.0.0.0", seeds).await, expected);
+        }
+        assert_eq!(found(Routes(Vec::new()), "0.0.0.0", &[]).await, "127.0.0.1");
+        assert_eq!(found(routes(), "::", &["10.0.2.9"]).await, "::1");
     }
 
     #[test]
@@ -197,7 +194,8 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         let new_address = |before: &str, to: &[&str]| {
-            changed_address(&routes(), ip(before), others(to).into_iter())
+            source_for(&routes(), ip(before), others(to).into_iter())
+                .filter(|new| *new != ip(before))
         };
         assert_eq!(new_address("10.0.1.2", &["10.0.2.9", "10.0.1.9"]), None);
         assert_eq!(

@@ -21,8 +21,8 @@ use crate::node::Node;
 use crate::rpc::abridged;
 use crate::rpc::message::{self, RpcRequest};
 use crate::tick;
-use crate::transport::pool::{Destination, Occupant};
-use larder_cluster::id::NodeProcess;
+use crate::transport::pool::Destination;
+use larder_cluster::id::{NodeProcess, Occupant};
 use larder_cluster::slot_table::{Member, SlotTable};
 
 /// Time between two attempts to reach a silent member.

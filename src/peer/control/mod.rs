@@ -2,7 +2,6 @@
 //! place in the cluster.
 //!
 //! - `bootstrap`: creates or finds the cluster
-//! - `bootstrap_files`: its files in the data directory
 //! - `controller`: control loop of the Raft leader
 //! - `recovery`: `CLUSTER RECOVER`, and the fencing of the old generation
 //! - `registration`: registers this node in the slot table, and follows the addresses and tables of
@@ -20,7 +19,6 @@
 pub(super) mod admin;
 pub mod advertised_address;
 pub(crate) mod bootstrap;
-pub(super) mod bootstrap_files;
 pub(super) mod cleanup;
 pub(crate) mod controller;
 pub(super) mod databases;

@@ -27,6 +27,7 @@ use tracing::{error, warn};
 
 use crate::gossip::codec::{self, GOSSIP_TAG, ID_PREFIX_DIGITS};
 use crate::gossip::metadata::{self, MetadataError, NodeMetadata, PeerMetadata};
+use crate::gossip::seeds::{self, Seeds};
 use crate::tick;
 use crate::transport::frame::PeerHello;
 use crate::transport::peer_error::PeerError;
@@ -115,12 +116,12 @@ struct Shared {
 }
 
 impl Gossip {
-    /// Starts gossip as a task. `seeds` are addresses of possible nodes.
+    /// Starts gossip as a task.
     pub fn start(
         config: GossipConfig,
         pool: ConnectionPool,
         member: NodeMetadata,
-        seeds: watch::Receiver<Vec<SocketAddr>>,
+        seeds: Seeds,
     ) -> Self {
         let (reach, reached) = mpsc::channel(GOSSIP_SEEDS_TRIED);
         let shared = Arc::new(Shared {
@@ -300,7 +301,7 @@ enum GossipStopReason {
 struct GossipTask {
     shared: Arc<Shared>,
     view: watch::Sender<Arc<MembershipView>>,
-    seeds: watch::Receiver<Vec<SocketAddr>>,
+    seeds: Seeds,
     contacts: mpsc::Receiver<SocketAddr>,
 }
 
@@ -429,13 +430,8 @@ impl GossipTask {
     /// Starts an exchange with one seed, or with several while this node knows no other.
     fn contact_seeds(&self, handle: &ChitchatHandle, is_alone: bool) {
         let own = *self.shared.peer_addr.borrow();
-        let mut seeds: Vec<SocketAddr> = self
-            .seeds
-            .borrow()
-            .iter()
-            .copied()
-            .filter(|seed| *seed != own)
-            .collect();
+        let mut seeds: Vec<SocketAddr> = seeds::addresses(&self.seeds).into_iter().collect();
+        seeds.retain(|seed| *seed != own);
         for _ in 0..if is_alone { GOSSIP_SEEDS_TRIED } else { 1 } {
             if seeds.is_empty() {
                 return;

@@ -12,10 +12,10 @@ use crate::node::Node;
 use crate::replication::streams::Reach;
 use crate::rpc::client::RpcError;
 use crate::rpc::message::{RpcRequest, RpcResponse};
-use crate::transport::pool::{LinkError, Occupant};
+use crate::transport::pool::LinkError;
 use larder_base::clock::MonoTime;
 use larder_base::limits::GATEWAY_DIALS_MAX;
-use larder_cluster::id::NodeProcess;
+use larder_cluster::id::{NodeProcess, Occupant};
 use larder_store::compression::DictionaryName;
 
 /// Timeout of the request that attaches a replica.

@@ -4,15 +4,13 @@
 //! No cluster node runs in a process that loads. So the reports have connections of their
 //! own, in the name of the process whose keys the snapshot has.
 
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::gossip::seeds::{Seed, Seeds, SystemResolver};
+use crate::gossip::seeds::{self, Seed};
 use crate::rpc::message::{self, RpcRequest};
 use crate::start::NodeConfig;
 use crate::transport::frame::LinkClass;
@@ -66,16 +64,10 @@ pub async fn report(
         .iter()
         .filter_map(|seed| Seed::parse(seed, config.peer_address.port()).ok());
     let (_joined, has_joined) = watch::channel(false);
-    let seeds = Seeds::start(
-        seeds.collect(),
-        Arc::new(SystemResolver),
-        has_joined,
-        hub.clock.clone(),
-    );
+    let seeds = seeds::resolve_repeatedly(seeds.collect(), &has_joined);
 
     loop {
-        let mut addresses: BTreeSet<SocketAddr> =
-            seeds.addresses().borrow().iter().copied().collect();
+        let mut addresses = seeds::addresses(&seeds);
         addresses.extend(saved.table.members.iter().map(|member| member.peer_address));
         addresses.remove(&config.peer_address);
 

@@ -23,7 +23,7 @@ use crate::transport::connections::PeerConnection;
 use crate::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
 use crate::transport::peer_error::PeerError;
 use crate::transport::shared::{
-    Identity, LinkError, Occupant, PoolState, QueuedMessage, ReplySender, next_tick,
+    Identity, LinkError, PoolState, QueuedMessage, ReplySender, next_tick,
 };
 use crate::transport::stream_link::StreamLink;
 use larder_base::clock::Clock;
@@ -32,7 +32,7 @@ use larder_base::limits::{
     PEER_TICK,
 };
 use larder_base::lock::Mutex;
-use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::id::{NodeId, NodeProcess, Occupant};
 
 /// Time in which [`identify`] connects. The kernel answers, however busy the process is. A node
 /// that restarts at a new address waits this long if its old machine is gone.

@@ -36,10 +36,10 @@ use crate::transport::peer_error::PeerErrorCounters;
 use crate::transport::{gateway, inbound, outbound};
 use larder_base::clock::Clock;
 use larder_base::limits::{PEER_HANDSHAKE, PEER_OUTBOUND_MAX, PEER_QUEUE_BYTES, PEER_QUEUE_MAX};
-use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::id::{NodeId, NodeProcess, Occupant};
 use larder_hub::cluster::links::DialRequest;
 
-pub use super::shared::{Identity, LinkError, Occupant, RequestHandler};
+pub use super::shared::{Identity, LinkError, RequestHandler};
 
 /// Address, expected node and link class of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

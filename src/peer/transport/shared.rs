@@ -77,16 +77,6 @@ impl Identity {
     }
 }
 
-/// The process that listens at an address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Occupant {
-    Process(NodeProcess),
-    /// The port is closed, or belongs to no node of this cluster.
-    None,
-    /// There was no answer: the machine is gone or unreachable, or the process is suspended.
-    Unknown,
-}
-
 /// Reason that a request or notification failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {

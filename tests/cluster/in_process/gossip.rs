@@ -118,7 +118,7 @@ impl Node {
             cluster,
             ..NodeMetadata::default()
         };
-        let seeds = watch::Sender::new(seeds.to_vec());
+        let seeds = watch::Sender::new(seeds.iter().map(|seed| (*seed).into()).collect());
         let gossip = Gossip::start(config, links.clone(), member, seeds.subscribe());
         let serving = links.clone();
         let route = Arc::new(Route {

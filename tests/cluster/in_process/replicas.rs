@@ -114,7 +114,6 @@ impl Pair {
             node_timeout: Duration::from_secs(2),
             listen: vec![address],
             peer_address: address,
-            detects_address: false,
             client_address: ClientAddress {
                 host: "127.0.0.1".to_owned(),
                 port,

@@ -3,13 +3,17 @@
 //! never. Any node may ask any other, as their views of the members may differ.
 //!
 //! The implementation follows these rules. The model shows that they are sufficient, and that each
-//! one is necessary.
+//! one is necessary. The seeds are counted by the production code, from names with several
+//! addresses for each node.
 //!
 //! The model has no time: a majority never waits and no node listens first, which is the worst
 //! case. It also omits how a node learns that its proposer's process has been replaced.
 
 use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 
+use larder_cluster::bootstrap::seeds::{ResolvedSeed, SeedNodes};
+use larder_cluster::id::NodeId;
 use stateright::{Model, Property};
 
 /// Largest number of clusters created in one run. A second one is a fault, unless all nodes have
@@ -29,6 +33,8 @@ pub enum Rule {
     SeedsMajority,
     /// A seed whose name does not resolve counts as missing.
     CountUnresolved,
+    /// An address of a name counts as a missing seed if no node answers there.
+    CountSilent,
     /// For a majority, only promises count that survive a restart of both nodes.
     LastingMajority,
     /// A node that took back a promise because its proposer's process was gone does not count for a
@@ -39,6 +45,18 @@ pub enum Rule {
     AskTheDisk,
 }
 
+/// The names in the list of seeds. Each node has an address of IPv4, and one of IPv6 at which only
+/// the first node answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Names {
+    /// A node answers only those to which it has promised.
+    OneForAll,
+    /// Each node has a second address of IPv4, and answers all others.
+    OneForEach,
+    /// The same, but each node fails to resolve that of the next one.
+    NextUnresolved,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct ColdStart {
     /// Rule to leave out, to show that it is necessary.
@@ -47,8 +65,7 @@ pub struct ColdStart {
     pub durable: &'static [bool],
     /// Number of nodes that create the cluster.
     pub expect: usize,
-    /// Whether each node fails to resolve the name of the next one.
-    pub unresolved: bool,
+    pub names: Names,
     /// Largest number of restarts.
     pub restarts: u8,
     /// Largest number of rounds of one process.
@@ -113,27 +130,66 @@ pub enum Action {
     Restart(usize),
 }
 
+fn id(node: usize) -> NodeId {
+    NodeId([node as u8; 20])
+}
+
 impl ColdStart {
     fn keeps(&self, rule: Rule) -> bool {
         self.without != Some(rule)
     }
 
+    /// The seeds as `node` counts them.
+    fn seeds(&self, node: usize, promised: &BTreeSet<(usize, bool)>) -> SeedNodes {
+        let nodes = self.durable.len();
+        let is_shared = self.names == Names::OneForAll;
+        let mut ips: Vec<IpAddr> = vec![[10, 0, 0, 1].into(), [1_u16; 8].into()];
+        if !is_shared {
+            ips.push([10, 1, 0, 1].into());
+        }
+
+        let mut seeds = vec![ResolvedSeed::default()];
+        for other in 0..nodes {
+            if other > 0 && !is_shared {
+                seeds.push(ResolvedSeed::default());
+            }
+            let is_resolved = self.names != Names::NextUnresolved || other != (node + 1) % nodes;
+            if let Some(seed) = seeds.last_mut().filter(|_| is_resolved) {
+                // The port is the number of the node.
+                seed.addresses
+                    .extend(ips.iter().map(|ip| SocketAddr::new(*ip, other as u16)));
+            }
+        }
+
+        let node_at = |address: SocketAddr| {
+            let other = usize::from(address.port());
+            let answers = !is_shared || promised.iter().any(|promise| promise.0 == other);
+            (answers && (address.is_ipv4() || other == 0)).then(|| id(other))
+        };
+        if !self.keeps(Rule::CountUnresolved) {
+            seeds.retain(|seed| !seed.addresses.is_empty());
+        }
+        if !self.keeps(Rule::CountSilent) {
+            for seed in &mut seeds {
+                seed.addresses.retain(|address| node_at(*address).is_some());
+            }
+        }
+        SeedNodes::count(&seeds, node_at)
+    }
+
     /// Whether these promises allow `node` to create a cluster.
     fn is_enough(&self, node: usize, promised: &BTreeSet<(usize, bool)>) -> bool {
         let majority = |of: usize| of / 2 + 1;
-        let nodes = self.durable.len();
-        let is_seed = |other: usize| !self.unresolved || other != (node + 1) % nodes;
-        let uncounted = usize::from(self.unresolved && !self.keeps(Rule::CountUnresolved));
-        let seeds = nodes - uncounted;
+        let seeds = self.seeds(node, promised);
         let lasting = promised.iter().filter(|(_, lasting)| *lasting);
-        let seeds_lasting = lasting.clone().filter(|(other, _)| is_seed(*other)).count();
+        let is_seed = |(other, _): &&(usize, bool)| seeds.found.contains(&id(*other));
+        let seeds_lasting = lasting.clone().filter(is_seed).count();
         let seeds_needed = if self.keeps(Rule::SeedsMajority) {
-            majority(seeds)
+            majority(seeds.total())
         } else {
             0
         };
-        let is_complete = promised.iter().filter(|(other, _)| is_seed(*other)).count() == seeds;
-        is_complete && promised.len() >= self.expect
+        promised.iter().filter(is_seed).count() == seeds.total() && promised.len() >= self.expect
             || lasting.count() >= majority(self.expect) && seeds_lasting >= seeds_needed
     }
 

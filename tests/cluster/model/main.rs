@@ -25,7 +25,7 @@ use std::hash::Hash;
 use std::time::Instant;
 
 use absences::Absences;
-use bootstrap::ColdStart;
+use bootstrap::{ColdStart, Names};
 use copies::{Copies, Scenario};
 use journals::Journals;
 use larder_cluster::copies::CopyState;
@@ -357,14 +357,13 @@ const ONE_WITHOUT_DISK: &[bool] = &[false, true, true, true, true];
 fn bootstrap_creates_one_cluster_with_all_rules() {
     let all = |durable, expect, restarts, rounds| {
         let name = format!("bootstrap, disks {durable:?}, {expect} expected, {restarts} restarts");
-        let unresolved = false;
         holds(
             &name,
             ColdStart {
                 without: None,
                 durable,
                 expect,
-                unresolved,
+                names: Names::OneForEach,
                 restarts,
                 rounds,
                 bootstrapped: false,
@@ -379,23 +378,22 @@ fn bootstrap_creates_one_cluster_with_all_rules() {
         without: None,
         durable: ONE_WITHOUT_DISK,
         expect: 1,
-        unresolved: false,
+        names: Names::OneForEach,
         restarts: 1,
         rounds: 1,
         bootstrapped: true,
     };
     holds("bootstrap, cluster already exists", model);
     for durable in [DISKS, MIXED] {
-        let model = ColdStart {
-            durable,
-            unresolved: true,
-            bootstrapped: false,
-            ..model
-        };
-        holds(
-            &format!("bootstrap, a name does not resolve, disks {durable:?}"),
-            model,
-        );
+        for names in [Names::NextUnresolved, Names::OneForAll] {
+            let model = ColdStart {
+                durable,
+                names,
+                bootstrapped: false,
+                ..model
+            };
+            holds(&format!("bootstrap, {names:?}, disks {durable:?}"), model);
+        }
     }
 }
 
@@ -403,12 +401,16 @@ fn bootstrap_creates_one_cluster_with_all_rules() {
 fn each_bootstrap_rule_is_necessary() {
     use bootstrap::Rule;
     let without = |rule, durable, expect, restarts, rounds, bootstrapped| {
-        let unresolved = rule == Rule::CountUnresolved;
+        let names = match rule {
+            Rule::CountUnresolved => Names::NextUnresolved,
+            Rule::CountSilent => Names::OneForAll,
+            _ => Names::OneForEach,
+        };
         let model = ColdStart {
             without: Some(rule),
             durable,
             expect,
-            unresolved,
+            names,
             restarts,
             rounds,
             bootstrapped,
@@ -416,6 +418,7 @@ fn each_bootstrap_rule_is_necessary() {
         breaks(&format!("{rule:?}"), model);
     };
     without(Rule::OnePromise, DISKS, 3, 0, 2, false);
+    without(Rule::CountSilent, DISKS, 1, 0, 1, false);
     without(Rule::FreedByProposer, DISKS, 3, 0, 2, false);
     without(Rule::CurrentRound, DISKS, 3, 0, 2, false);
     without(Rule::SeedsMajority, DISKS, 1, 0, 1, false);

@@ -179,7 +179,6 @@ impl Host {
             node_timeout: Duration::from_millis(plan.node_timeout_ms),
             listen: vec![([0, 0, 0, 0], PEER_PORT).into()],
             peer_address: (ip, PEER_PORT).into(),
-            detects_address: false,
             client_address: ClientAddress {
                 host: ip.to_string(),
                 port: CLIENT_PORT,

@@ -1,5 +1,5 @@
-//! Name resolution in the image, which has no name service library. The test runs a name server
-//! with A, AAAA and SRV records, to which Docker's own server forwards unknown names.
+//! Name resolution in the image, which has no shared C library. The test runs a name server
+//! with A and AAAA records, to which Docker's own server forwards unknown names.
 
 use super::nodes::form_one_cluster;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -12,28 +12,14 @@ use support::tool;
 const SUBNET: &str = "10.231.7.0/24";
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 231, 7, 1);
 const NODES: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 231, 7, 11), Ipv4Addr::new(10, 231, 7, 12)];
-/// The SRV name by which nodes find each other, and the names of the hosts.
-const SERVICE: &str = "_larder._tcp.cache.test";
-const HOSTS: [&str; 2] = ["one.cache.test", "two.cache.test"];
+/// The name of all hosts, by which nodes find each other, and the name of each.
+const SERVICE: &str = "tasks.shop_cache.test";
+const HOSTS: [&str; 2] = ["cache_1.test", "cache_2.test"];
 /// A name with only an AAAA record, for the machine itself.
 const SIX: &str = "six.cache.test";
-/// The peer port in the SRV records.
-const PEER_PORT: u16 = 16379;
 /// Types of records.
 const A: u16 = 1;
 const AAAA: u16 = 28;
-const SRV: u16 = 33;
-
-/// A name in wire format.
-fn labels(name: &str) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    for label in name.split('.') {
-        bytes.push(label.len() as u8);
-        bytes.extend_from_slice(label.as_bytes());
-    }
-    bytes.push(0);
-    bytes
-}
 
 /// The records of a type under a name.
 fn records(name: &str, kind: u16) -> Vec<Vec<u8>> {
@@ -41,11 +27,7 @@ fn records(name: &str, kind: u16) -> Vec<Vec<u8>> {
     match (kind, host) {
         (A, Some(host)) => vec![NODES[host].octets().to_vec()],
         (AAAA, None) if name == SIX => vec![std::net::Ipv6Addr::LOCALHOST.octets().to_vec()],
-        (SRV, None) if name == SERVICE => {
-            let target =
-                |host: &&str| [&[0, 0, 0, 0], &PEER_PORT.to_be_bytes()[..], &labels(host)].concat();
-            HOSTS.iter().map(target).collect()
-        }
+        (A, None) if name == SERVICE => NODES.map(|ip| ip.octets().to_vec()).into(),
         _ => Vec::new(),
     }
 }
@@ -146,7 +128,7 @@ impl Drop for Net<'_> {
 
 #[test]
 #[ignore = "nightly: slow, and only one test at a time can use Docker"]
-fn a_aaaa_and_srv_records_are_resolved() {
+fn a_and_aaaa_records_are_resolved() {
     with_engine(|engine| {
         if !engine.is_own() {
             let reason = "port 53 is available only with a Docker engine that the test starts";
@@ -158,7 +140,7 @@ fn a_aaaa_and_srv_records_are_resolved() {
             net.start(node);
         }
         let addresses = NODES.map(|ip| SocketAddr::new(ip.into(), PORT));
-        let what = "two containers with an SRV record form one cluster";
+        let what = "two containers with one name form one cluster";
         let took = engine.wait(what, &[net.name_of(0)], || form_one_cluster(&addresses));
         println!("measured: {what} after {took:.1?}");
         for name in [HOSTS[1], SIX] {

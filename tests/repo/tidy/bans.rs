@@ -69,6 +69,7 @@ const BANS: &[Ban] = &[
         within: &["src/", "tests/"],
         except: &[
             "src/base/os/allocator.rs",
+            "src/base/os/resolver.rs",
             "src/store/cpu.rs",
             "src/store/compression/training.rs",
             "src/script/c_api.rs",
@@ -135,7 +136,7 @@ const BANS: &[Ban] = &[
             "src/command/core/link/mod.rs",
             "src/command/scripting/function/shared.rs",
             "src/hub/overview/report.rs",
-            "src/peer/control/bootstrap_files.rs",
+            "src/peer/control/bootstrap/files.rs",
             "src/raft/network.rs",
             "src/raft/state_file.rs",
             "src/raft/storage.rs",

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
+use super::source::connect;
 use larder_base::clock::Clock;
 use larder_client::connection::ServerConnection;
 use larder_client::endpoint::ServerTarget;
@@ -119,7 +120,7 @@ impl<'a> KeyReader<'a> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => {
-                let mut connection = ServerConnection::open(&(self.source)()?)?;
+                let mut connection = connect((self.source)()?, self.is_cancelled)?;
                 // Only a Larder cluster needs it. If that has refused it, SELECT fails.
                 let _ = connection.announce_databases();
                 connection

@@ -62,6 +62,7 @@ pub(crate) fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
         port: Some(hub.config.load().port),
         attempts: u64::MAX,
         report: &report,
+        warn: &|line| tracing::warn!("replication of {endpoint}: {line}"),
     };
 
     let client = ImportClient::new(Arc::clone(hub));

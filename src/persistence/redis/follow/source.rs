@@ -5,6 +5,8 @@
 
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
@@ -41,6 +43,23 @@ pub struct StreamPosition {
     pub db: u64,
 }
 
+/// Connects to the source and logs in. Another thread does the work, because the lookup of a host
+/// name cannot be interrupted, and a cancellation must not wait for a silent name server.
+pub(super) fn connect(
+    source: ServerTarget,
+    is_cancelled: &AtomicBool,
+) -> anyhow::Result<ServerConnection> {
+    let (report, opened) = mpsc::channel();
+    thread::Builder::new().spawn(move || drop(report.send(ServerConnection::open(&source))))?;
+
+    loop {
+        match opened.recv_timeout(POLL) {
+            Err(RecvTimeoutError::Timeout) if !is_cancelled.load(Ordering::Acquire) => {}
+            result => return result.context("the connection was cancelled")?,
+        }
+    }
+}
+
 /// A connection on which the source treats this process as its replica.
 pub struct ReplicationLink<'a> {
     connection: ServerConnection,
@@ -58,7 +77,7 @@ impl<'a> ReplicationLink<'a> {
         port: Option<u16>,
         is_cancelled: &'a AtomicBool,
     ) -> anyhow::Result<Self> {
-        let mut connection = ServerConnection::open(source)?;
+        let mut connection = connect(source.clone(), is_cancelled)?;
         connection.call_status(&["PING"])?;
         // Older servers know none of these options. Valkey 9 sends hashes with field TTLs only to
         // its own version.

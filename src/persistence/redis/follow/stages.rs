@@ -39,6 +39,8 @@ pub struct FollowOptions<'a> {
     pub attempts: u64,
     /// Gets a line for the operator at each stage.
     pub report: &'a dyn Fn(&str),
+    /// Gets the reason why a connection has failed, if another one follows.
+    pub warn: &'a dyn Fn(&str),
 }
 
 /// The reason why a connection has ended.
@@ -114,7 +116,7 @@ pub fn follow<T: ImportTarget>(
         let reason = format!("{reason:#}");
         // A source that stays away is reported once, not at each attempt.
         if reason != last_reason || follower.failed_attempts == 1 {
-            (options.report)(&format!("{reason}; trying again"));
+            (options.warn)(&format!("{reason}; trying again"));
         }
         last_reason = reason;
 

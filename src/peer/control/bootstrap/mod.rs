@@ -2,7 +2,14 @@
 //! slot table of a cluster.
 //!
 //! With a data directory, a promise is on disk before it is sent.
+//!
+//! - `files`: the files in the data directory
+//! - `occupants`: finds out which node answers at each seed
 
+pub(crate) mod files;
+pub(crate) mod occupants;
+
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,7 +19,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::control::bootstrap_files::{self, BootstrapFileError};
+use self::files::BootstrapFileError;
+use self::occupants::Occupants;
 use crate::gossip::metadata::PeerMetadata;
 use crate::gossip::seeds::Seeds;
 use crate::node::Node;
@@ -23,11 +31,12 @@ use crate::transport::threads::run_on;
 use larder_base::clock::BootTime;
 use larder_base::rng::Rng;
 use larder_base::text::counted;
+use larder_cluster::bootstrap::seeds::ResolvedSeed;
 use larder_cluster::bootstrap::{
     self, Bootstrap, BootstrapAction, BootstrapMessage, BootstrapView, DISCOVERY,
     MISSING_NODES_TIMEOUT, RETRY, SenderIdentity, find_cluster,
 };
-use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
+use larder_cluster::id::{ClusterId, NodeId, NodeProcess, Occupant};
 use larder_cluster::slot_table::{ChangeError, ClientAddress, Member, TableChange, TableVersion};
 use larder_raft::ConsensusError;
 
@@ -52,6 +61,7 @@ pub(crate) struct BootstrapContext {
     /// The cluster of an earlier process of this node.
     pub known_cluster: Option<ClusterId>,
     pub seeds: Seeds,
+    pub occupants: Occupants,
     /// Number of nodes that create a cluster.
     pub expected_nodes: usize,
     /// Data directory for the promise and the cluster id.
@@ -105,13 +115,13 @@ pub(crate) async fn run(mut context: BootstrapContext) -> Result<(), BootstrapEr
         return Ok(());
     }
 
-    let promise = bootstrap_files::load_promise(dir.as_deref())?;
+    let promise = files::load_promise(dir.as_deref())?;
     let mut bootstrap_state = Bootstrap::new(settings, promise, node.now());
     let mut tick_at = BootTime::ZERO;
     while !node.ownership().table().cluster.is_bootstrapped() {
         let received = timeout(TICK, context.messages.recv()).await;
         // Read after the wait, during which seeds may have resolved and nodes may have appeared.
-        let observed = observe(&node, &context.seeds);
+        let observed = observe(&context);
         let view = observed.view();
 
         let mut actions = match received {
@@ -124,14 +134,15 @@ pub(crate) async fn run(mut context: BootstrapContext) -> Result<(), BootstrapEr
             tick_at = node.now() + TICK;
         }
 
-        set_status_reason(&context, bootstrap_state.describe_progress(view));
+        node.local()
+            .set_status_reason(bootstrap_state.describe_progress(view));
         for action in actions {
             execute(&context, &mut bootstrap_state, action).await?;
         }
     }
 
     let cluster = node.ownership().table().cluster;
-    Ok(bootstrap_files::save_cluster_id(dir.as_deref(), cluster)?)
+    Ok(files::save_cluster_id(dir.as_deref(), cluster)?)
 }
 
 async fn execute(
@@ -169,10 +180,9 @@ fn persist_or_send(
     action: BootstrapAction,
 ) -> Result<(), BootstrapError> {
     match action {
-        BootstrapAction::Persist(promise) => Ok(bootstrap_files::save_promise(
-            context.dir.as_deref(),
-            promise,
-        )?),
+        BootstrapAction::Persist(promise) => {
+            Ok(files::save_promise(context.dir.as_deref(), promise)?)
+        }
         BootstrapAction::Send {
             to,
             address,
@@ -243,7 +253,7 @@ async fn create_cluster(
             }
         }
 
-        let observed = observe(node, &context.seeds);
+        let observed = observe(context);
         let view = observed.view();
         if let Some(cluster) = find_cluster(view) {
             // The voters have committed the bootstrap, and this node did not hear of it.
@@ -283,17 +293,6 @@ async fn propose_cluster(
     }
 }
 
-/// Sets the reason that there is no cluster yet. It includes seeds that do not resolve, as a wrong
-/// seed may be the cause.
-fn set_status_reason(context: &BootstrapContext, mut reason: String) {
-    let status = context.seeds.status();
-    let errors = &status.borrow().errors;
-    if !errors.is_empty() {
-        reason.push_str(&format!("; cannot resolve seeds: {}", errors.join("; ")));
-    }
-    context.node.local().set_status_reason(reason);
-}
-
 /// End of the reason of a restarted node that does not find its cluster.
 const KNOWN_CLUSTER_HINT: &str = "; without its data directory this node would join any cluster";
 
@@ -307,10 +306,17 @@ async fn join_cluster(context: &BootstrapContext, cluster: ClusterId) {
     let node = &context.node;
     let hint = context.known_cluster.map_or("", |_| KNOWN_CLUSTER_HINT);
     while !node.ownership().table().cluster.is_bootstrapped() {
-        set_status_reason(
-            context,
-            format!("looking for nodes of the cluster {cluster}{hint}"),
-        );
+        let mut reason = format!("looking for nodes of the cluster {cluster}{hint}");
+        for failure in context
+            .seeds
+            .borrow()
+            .iter()
+            .filter_map(ResolvedSeed::describe_failure)
+        {
+            reason = format!("{reason}; {failure}");
+        }
+        node.local().set_status_reason(reason);
+
         let view = node.gossip().view().borrow().clone();
         for peer in view.alive().filter(|peer| peer.metadata.cluster == cluster) {
             node.rpc().set_address(peer.id, peer.peer_addr);
@@ -355,8 +361,8 @@ fn to_member(peer: &PeerMetadata) -> Member {
 /// Owned data of a [`BootstrapView`].
 struct ObservedNodes {
     peers: Vec<bootstrap::BootstrapPeer>,
-    seeds: Vec<SocketAddr>,
-    unresolved_names: usize,
+    seeds: Vec<ResolvedSeed>,
+    occupants: BTreeMap<SocketAddr, Occupant>,
 }
 
 impl ObservedNodes {
@@ -364,12 +370,13 @@ impl ObservedNodes {
         BootstrapView {
             peers: &self.peers,
             seeds: &self.seeds,
-            unresolved_names: self.unresolved_names,
+            occupants: &self.occupants,
         }
     }
 }
 
-fn observe(node: &Arc<Node>, seeds: &Seeds) -> ObservedNodes {
+fn observe(context: &BootstrapContext) -> ObservedNodes {
+    let node = &context.node;
     let view = node.gossip().view().borrow().clone();
     let peer = |peer: &PeerMetadata| bootstrap::BootstrapPeer {
         id: peer.id,
@@ -388,13 +395,9 @@ fn observe(node: &Arc<Node>, seeds: &Seeds) -> ObservedNodes {
         .map(peer)
         .collect();
 
-    // The order matters, see
-    // [`SeedStatus::unresolved_names`](crate::gossip::seeds::SeedStatus::unresolved_names).
-    let unresolved = seeds.status().borrow().unresolved_names;
-    let seeds = seeds.addresses().borrow().clone();
     ObservedNodes {
         peers,
-        seeds,
-        unresolved_names: unresolved,
+        seeds: context.seeds.borrow().clone(),
+        occupants: context.occupants.borrow().clone(),
     }
 }
