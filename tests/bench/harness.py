@@ -132,7 +132,7 @@ def recording(servers, path, has_new_servers=False):
 def larder_cluster(program, *flags, wrapper=(), machines=ON_LOOPBACK):
     """One node for each machine. They serve all slots when the `with` block begins. Each has a `gateway_port` and a `metrics_port`."""
     cluster_ports = [reserve_port() for _ in machines]
-    seeds = [f"{machine.host if machine else Server.host}:{port}" for machine, port in zip(machines, cluster_ports)]
+    seeds = [f"{machine.host if machine else 'localhost'}:{port}" for machine, port in zip(machines, cluster_ports)]
     formation = ["--cluster-seeds", " ".join(seeds), "--cluster-bootstrap-expect", len(machines)]
     with contextlib.ExitStack() as stack:
         nodes = []

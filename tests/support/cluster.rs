@@ -4,6 +4,9 @@
 //! parallel tests never share them. Nodes on a [network](super::namespaces) have that network's
 //! addresses. All ports are the defaults. Dropping the cluster ends its processes.
 //!
+//! The seeds are host names, such as `cache_0`, from an `/etc/hosts` that each node has for itself.
+//! Only root can mount such a file, so for other users they are addresses.
+//!
 //! The nodes are patient, so that a busy machine does not look like a failure, and they do not
 //! linger. A test whose subject needs the product's times passes [`SHORT_TIMEOUT`] or [`LINGER`].
 //! Each node has two workers. All other settings are the defaults. That of `maxmemory` follows the
@@ -12,7 +15,7 @@
 use super::client::Client;
 pub use super::cluster_client::ClusterClient;
 use super::frame::Frame;
-use super::namespaces::Network;
+use super::namespaces::{self, Network};
 use super::port::LoopbackNet;
 use super::program::larder_path;
 use super::server::TWO_WORKERS;
@@ -316,9 +319,39 @@ impl Cluster {
         command
     }
 
+    /// A folder whose files a node sees in place of those in `/etc`, from its next start on. The
+    /// file `hostname` also names its machine.
+    pub fn etc(&self, number: usize) -> PathBuf {
+        let folder = self.dir.path().join(format!("etc-{number}"));
+        fs::create_dir_all(&folder).expect("a directory");
+        folder
+    }
+
+    /// Returns the seeds of a node, and writes their names to its `/etc/hosts`.
+    fn write_seeds(&self, number: usize) -> Vec<String> {
+        let mut seeds = self.foreign_seeds.clone();
+        let mut hosts = "127.0.0.1 localhost\n".to_owned();
+        for (other, Node { ip, .. }) in self.nodes.iter().enumerate() {
+            hosts.push_str(&format!("{ip} cache_{other}\n"));
+            seeds.push(if namespaces::can_replace_files() {
+                format!("cache_{other}:{PEER_PORT}")
+            } else {
+                format!("{ip}:{PEER_PORT}")
+            });
+        }
+        fs::write(self.etc(number).join("hosts"), hosts).expect("a file");
+        seeds
+    }
+
     fn larder_command(&self, number: usize, expect: usize) -> Command {
         let program = self.program.as_deref().unwrap_or(larder_path());
-        let mut command = self.command(number, program);
+        let mut command = if namespaces::can_replace_files() {
+            let mut command = self.command(number, "unshare");
+            namespaces::replace_files(&mut command, &self.etc(number), program);
+            command
+        } else {
+            self.command(number, program)
+        };
         let node = &self.nodes[number];
         for (name, _) in env::vars().filter(|(name, _)| name.starts_with("LARDER_")) {
             command.env_remove(name);
@@ -331,12 +364,7 @@ impl Cluster {
                 .env("CLOCK_RATE", rate.to_string());
         }
         if !self.flags.iter().any(|flag| flag == "--cluster-seeds") {
-            let own = self
-                .nodes
-                .iter()
-                .map(|node| format!("{}:{PEER_PORT}", node.ip));
-            let seeds: Vec<String> = self.foreign_seeds.iter().cloned().chain(own).collect();
-            command.args(["--cluster-seeds", &seeds.join(" ")]);
+            command.args(["--cluster-seeds", &self.write_seeds(number).join(" ")]);
         }
         command
             .args(["--bind", &node.ip.to_string(), "--port", &PORT.to_string()])

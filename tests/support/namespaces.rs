@@ -20,7 +20,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, Once};
+use std::sync::{LazyLock, Mutex, Once};
 use std::thread;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -87,6 +87,39 @@ pub fn are_possible() -> bool {
     let reason = format!("network namespaces cannot be created: {}", why.trim());
     super::tool::skip(&reason, "install iproute2, and run the tests as root");
     false
+}
+
+/// Whether [`replace_files`] works here.
+pub fn can_replace_files() -> bool {
+    static WORKS: LazyLock<bool> = LazyLock::new(|| {
+        let trial = [
+            "--mount",
+            "--uts",
+            "mount",
+            "--bind",
+            "/etc/hosts",
+            "/etc/hosts",
+        ];
+        let output = Command::new("unshare").args(trial).output();
+        output.is_ok_and(|output| output.status.success())
+    });
+    *WORKS
+}
+
+/// Makes a command of `unshare` become `program`, which sees the files of `folder` in place of
+/// those in `/etc`. The file `hostname` names its machine. The program's arguments may follow.
+pub fn replace_files(unshare: &mut Command, folder: &Path, program: &str) {
+    let script = r#"
+        for file in "$0"/*; do
+            case ${file##*/} in
+                '*') ;;
+                hostname) hostname -F "$file" ;;
+                *) mount --bind "$file" "/etc/${file##*/}" ;;
+            esac
+        done
+        exec "$@""#;
+    unshare.args(["--mount", "--uts", "sh", "-ec", script]);
+    unshare.arg(folder).arg(program);
 }
 
 impl Network {
@@ -254,8 +287,9 @@ impl Network {
         self.at_place(place, &lines);
     }
 
+    /// Runs lines for `ip` at a place.
     #[track_caller]
-    fn at_place(&self, place: usize, lines: &str) {
+    pub fn at_place(&self, place: usize, lines: &str) {
         must(batch(&self.namespace(&place.to_string()), lines));
     }
 

@@ -11,6 +11,7 @@ mod endurance;
 mod freezes;
 mod gateway_reads;
 pub mod history;
+mod host_names;
 mod locks;
 mod paths;
 mod probe;

@@ -99,7 +99,7 @@ pub(super) fn plan(first_gateway: u16) -> anyhow::Result<Vec<Node>> {
     }
     let seeds: Vec<String> = nodes
         .iter()
-        .map(|node| format!("127.0.0.1:{}", node.cluster.number))
+        .map(|node| format!("localhost:{}", node.cluster.number))
         .collect();
     for node in &mut nodes {
         node.seeds = seeds.join(",");
