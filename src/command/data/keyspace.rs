@@ -252,7 +252,7 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
         return Err(Error::NoSuchKey);
     };
     let db = cx.session.db;
-    check_move(cx, &from, found, db, to.bytes)?;
+    let may_grow = check_move(cx, &from, found, db, to.bytes)?;
     let room = cx.data.db(&to).room().map_err(|_| Error::OutOfMemory)?;
 
     cx.record_deletion(&from);
@@ -264,7 +264,7 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
     let target = cx.data.find_for_update(&to);
     cx.data
         .db(&to)
-        .attach(&to, target, detached, cx.now_ms)
+        .attach(&to, target, detached, may_grow, cx.now_ms)
         .map_err(|_| Error::OutOfMemory)?;
 
     cx.data
@@ -274,24 +274,29 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
     Ok(true)
 }
 
-/// Checks that the pinned keys have room for an entry that becomes one of them, and the store for a
-/// string that becomes plain.
+/// Checks that the pinned keys have room for an entry that becomes one of them. Returns whether
+/// there is also room for a compressed value to become plain, as its new key may demand.
 fn check_move(
     cx: &mut Cx<'_>,
     from: &Key<'_>,
     found: Found,
     to_db: usize,
     to: &[u8],
-) -> Result<(), Error> {
-    // Compression may be off by now, or for the new key.
-    if let Some(bytes) = cx.data.db(from).expansion_bytes(found) {
-        growth::check(cx, to_db, to, bytes)?;
+) -> Result<bool, Error> {
+    if cx.data.rules.is_some() && !rule_effects::is_pinned(cx.hub, cx.session.db, from.bytes) {
+        let bytes = cx.data.db(from).entry_bytes(found);
+        growth::check_pinned(cx, to_db, to, bytes)?;
     }
-    if cx.data.rules.is_none() || rule_effects::is_pinned(cx.hub, cx.session.db, from.bytes) {
-        return Ok(());
-    }
-    let bytes = cx.data.db(from).entry_bytes(found);
-    growth::check_pinned(cx, to_db, to, bytes)
+
+    // A move runs in a full memory, so the allowance of a write would have no end.
+    let room_bytes = cx.hub.keyspace.room_to_expand() - cx.worker.growth.bytes() as i64;
+    Ok(cx
+        .data
+        .db(from)
+        .expansion_bytes(found)
+        .is_some_and(|bytes| {
+            bytes as i64 <= room_bytes && growth::check(cx, to_db, to, bytes).is_ok()
+        }))
 }
 
 fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -374,7 +379,7 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     };
     let db = cx.data.db_by_number(&to, to_db);
-    db.attach(&to, target, detached, cx.now_ms)
+    db.attach(&to, target, detached, true, cx.now_ms)
         .map_err(|_| Error::OutOfMemory)?;
 
     cx.data
@@ -418,7 +423,7 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     };
 
-    check_move(cx, &key, found, to_db, key.bytes)?;
+    let may_grow = check_move(cx, &key, found, to_db, key.bytes)?;
     let room = cx
         .data
         .db_by_number(&key, to_db)
@@ -429,7 +434,7 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     };
     let db = cx.data.db_by_number(&key, to_db);
-    db.attach(&key, None, detached, cx.now_ms)
+    db.attach(&key, None, detached, may_grow, cx.now_ms)
         .map_err(|_| Error::OutOfMemory)?;
 
     cx.data.notify(EventClass::Generic, "move_from", key.bytes);

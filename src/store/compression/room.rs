@@ -101,7 +101,7 @@ impl Keyspace {
 
     /// The bytes by which the sweep may let values grow. It must not take the room of writes that
     /// cannot evict.
-    fn room_to_expand(&self) -> i64 {
+    pub fn room_to_expand(&self) -> i64 {
         let budget = self.ledger.budget();
         if self.fills_pinned_share(budget.last_eighth() as usize) {
             0

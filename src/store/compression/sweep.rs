@@ -59,12 +59,21 @@ impl Db {
         }
     }
 
+    /// Converts one key out of turn. Its entry may move.
+    pub(crate) fn convert_key(&mut self, key: &Key<'_>, may_grow: bool) {
+        let cursor = SweepCursor {
+            may_grow,
+            ..SweepCursor::default()
+        };
+        if let Some(handle) = self.table.peek(key) {
+            Sweeper::new(self).convert(handle, cursor);
+        }
+    }
+
     /// Compresses a hash that has just been edited, because there is no room to leave it plain. Its
     /// entry may move. Returns false if it stays plain.
     pub fn compress_edited(&mut self, key: &Key<'_>) -> bool {
-        if let Some(handle) = self.table.peek(key) {
-            Sweeper::new(self).convert(handle, SweepCursor::default());
-        }
+        self.convert_key(key, false);
         self.table
             .peek(key)
             .is_none_or(|handle| self.table.compressed(handle).is_some())

@@ -1,7 +1,7 @@
 //! RENAME, COPY and MOVE: entries that change their key or database.
 //!
 //! Moving a long value does not copy it, and copying one shares its bytes. A compressed value keeps
-//! its stored form, unless its new key is exempt or its dictionary is no longer the current one.
+//! its stored form, until the sweep finds room to give it the one that its new key takes.
 
 use std::sync::Arc;
 
@@ -88,7 +88,7 @@ impl Db {
         entry.attributes = entry.attributes.with_rule_ttl();
 
         // A new expiration alone would not bring the mark to the replicas.
-        self.attach(key, Some(found), entry, now_ms)
+        self.attach(key, Some(found), entry, false, now_ms)
     }
 
     /// Checks that [`Db::attach`] will find room here, before the source entry is removed.
@@ -100,7 +100,7 @@ impl Db {
             .table
             .arena
             .slabs_left()
-            .min(self.table.index.slabs_left());
+            .min(self.table.index.arena.slabs_left());
         if left < ENTRY_SLABS_MAX {
             Err(ArenaFull)
         } else {
@@ -134,13 +134,14 @@ impl Db {
         detached
     }
 
-    /// Stores a detached value under a key, replacing any present one. If the value turns out to be
-    /// damaged, the key is missing afterwards.
+    /// Stores a detached value under a key, replacing any present one. A compressed value whose
+    /// form does not suit that key is converted at once if it `may_grow`, or else by a later sweep.
     pub fn attach(
         &mut self,
         key: &Key<'_>,
         found: Option<Found>,
         detached: DetachedEntry,
+        may_grow: bool,
         now_ms: u64,
     ) -> Result<(), ArenaFull> {
         let DetachedEntry {
@@ -170,12 +171,14 @@ impl Db {
             },
         };
 
-        if let Some(value) = self.new_value_of(key, compressed) {
-            return self.put(key, found, value, metadata, now_ms);
-        }
-        if let Some(found) = found {
-            self.remove(key.hashed, found);
-        }
+        self.put(
+            key,
+            found,
+            NewValue::Compressed(compressed),
+            metadata,
+            now_ms,
+        )?;
+        self.convert_key(key, may_grow);
         Ok(())
     }
 }

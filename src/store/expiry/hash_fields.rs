@@ -221,7 +221,7 @@ mod tests {
                 }
                 let to = shard_map.key(&other);
                 let present = db.find(&to, now_ms);
-                db.attach(&to, present, detached.expect("a hash"), now_ms)
+                db.attach(&to, present, detached.expect("a hash"), true, now_ms)
                     .expect("room");
                 model.insert(other, fields);
             }

@@ -313,7 +313,7 @@ impl SlotEntries {
 /// The index of one database in one shard.
 #[derive(Debug)]
 pub struct Index {
-    pub(super) arena: Arena,
+    pub(crate) arena: Arena,
     tables: Vec<SlotEntries>,
     pub(super) directories: Vec<SlotDirectory>,
     vacant_directories: Vec<u32>,
@@ -517,11 +517,6 @@ impl Index {
     #[inline]
     pub(crate) fn version(&self) -> Version {
         self.version
-    }
-
-    /// Slabs that the arena can still add.
-    pub(crate) fn slabs_left(&self) -> usize {
-        self.arena.slabs_left()
     }
 
     /// Adds an entry, which must not be in the index.

@@ -28,6 +28,7 @@ use std::ops::Range;
 use super::mixed_slab;
 use super::size_class::size_class;
 use crate::cpu;
+use crate::value::relocator::{Paused, Relocator};
 use larder_base::rng::Rng;
 
 /// Size of the largest slab. Slabs of half this size cost a byte more for each entry of 1 KB, in
@@ -689,6 +690,14 @@ impl Arena {
                     .is_some_and(|&number| self.slabs[number as usize].has_freed_cell())
             });
         free + holes.map(|class| class.free).sum::<usize>() >= slab.cells as usize
+    }
+
+    /// Allocates the slabs anew that lie in sparse slabs of the general allocator, as mixed and
+    /// small ones may. No handle changes.
+    pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
+        relocator.items(&mut self.slabs, |slab, relocator| {
+            relocator.vec(&mut slab.data)
+        })
     }
 
     /// Retires a slab: it leaves its class's list, so that no new entry is stored there while it is

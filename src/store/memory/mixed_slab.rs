@@ -5,7 +5,7 @@
 //! ```
 //! A free cell has no bytes. Removing a cell shifts the later ones, which keep their numbers, and
 //! so their handles. The slab's memory follows its length through the general allocator's size
-//! classes, so it never needs defragmentation.
+//! classes, so only that allocator can leave gaps. A [pass](super::relocation) closes them.
 
 use std::ops::Range;
 

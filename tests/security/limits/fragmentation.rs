@@ -181,3 +181,35 @@ fn many_small_keys_stay_within_the_bounds() {
 fn a_few_huge_collections_stay_within_the_bounds() {
     check_bounds(&KINDS[1..], SURVIVOR_SHARE);
 }
+
+/// With many shards and databases, each arena has few entries of a size, and keeps them in mixed
+/// slabs.
+#[test]
+fn the_survivors_among_rare_sizes_stay_within_the_bounds() {
+    const DATABASES: usize = 8;
+    const KEYS: usize = LIMIT_BYTES / DATABASES / 11_000;
+    const NEW_BYTES: usize = 100_000;
+    let flags = format!("--maxmemory {LIMIT_BYTES} --threads 5 --compression no");
+    let server = Server::start(&flags.split(' ').collect::<Vec<_>>());
+    let mut client = server.connect();
+    let mut run_in_each_database = |lines: Vec<String>| {
+        for database in 0..DATABASES {
+            client.check(&format!("SELECT {database}"), "OK");
+            for line in &lines {
+                client.line(line).integer();
+            }
+        }
+    };
+
+    let set_old = |number| format!("SETRANGE old:{number} {} x", 8200 + number % 2000);
+    run_in_each_database((0..KEYS).map(set_old).collect());
+    let delete = |number| format!("DEL old:{number}");
+    run_in_each_database((0..KEYS).step_by(2).map(delete).collect());
+    let set_new = |number| format!("SETRANGE new:{number} {NEW_BYTES} x");
+    let new_keys = LIMIT_BYTES / DATABASES / 2 / NEW_BYTES;
+    run_in_each_database((0..new_keys).map(set_new).collect());
+
+    wait_until("the resident memory settles", || {
+        status_bytes(server.pid(), "RssAnon:") + CODE_MAX_BYTES <= SETTLED_MAX_BYTES
+    });
+}

@@ -128,6 +128,31 @@ fn a_long_string_stays_compressed_under_another_key_unless_that_is_exempt() {
 }
 
 #[test]
+fn renamed_strings_become_plain_only_as_far_as_there_is_room() {
+    const KEYS: usize = 100;
+    let (_server, mut client) = with_compressed(Kind::Order);
+    client.check_all(
+        "CONFIG SET maxmemory-policy noeviction => OK\nPREFIX SET plain: COMPRESS no => OK",
+    );
+    let value = long_page(0, MEGABYTE);
+    for number in 0..KEYS {
+        set(&mut client, &number.to_string(), &value);
+    }
+    for number in 0..KEYS {
+        client.check(&format!("RENAME {number} plain:{number}"), "OK");
+    }
+    assert!(count(&mut client, "used_memory") < 64 * MEGABYTE);
+
+    client.check("CONFIG SET maxmemory 256mb", "OK");
+    for key in (0..KEYS).map(|number| format!("plain:{number}")) {
+        wait_until("it is plain", || {
+            memory_bytes(&mut client, &key) >= MEGABYTE
+        });
+        assert_value(&mut client, &key, &value);
+    }
+}
+
+#[test]
 fn strings_that_commands_on_parts_have_made_stay_plain() {
     let (_server, mut client) = with_compressed(Kind::Order);
     let value = long_page(0, MEGABYTE);

@@ -1,7 +1,7 @@
-//! Defragmentation of objects: a pass over all shards that allocates their memory anew.
+//! A pass over all shards that allocates the memory of objects and of arenas anew.
 //!
 //! The store does not know the slabs of the general allocator. Its caller decides when a pass is
-//! needed, and for which size classes. A pass touches no entry, so it records no access, and
+//! needed, and for which size classes. A pass changes no entry, so it records no access, and
 //! neither observers nor cursors notice it.
 
 use std::collections::VecDeque;
@@ -47,7 +47,7 @@ impl RelocationPass {
         self.walks.is_empty()
     }
 
-    /// The work so far. That of a whole pass is about the size of the objects, or less.
+    /// The work so far. That of a whole pass is about the size of the data, or less.
     pub fn work_bytes(&self) -> u64 {
         self.work_bytes
     }
@@ -68,7 +68,11 @@ impl RelocationPass {
             let outcome = relocator.each(dbs.len(), |relocator, at| {
                 let db = &mut *dbs[at];
                 let before_bytes = db.table.objects.bytes();
-                let outcome = db.table.objects.relocate(relocator);
+                let outcome = relocator.each(3, |relocator, part| match part {
+                    0 => db.table.objects.relocate(relocator),
+                    1 => db.table.arena.relocate(relocator),
+                    _ => db.table.index.arena.relocate(relocator),
+                });
                 db.has_changed |= db.table.objects.bytes() != before_bytes;
                 outcome
             });

@@ -318,7 +318,7 @@ impl World {
         let room = db.room().expect("room");
         let detached = db.detach(&from, found, room).expect("it is intact");
         let replaced = db.find(&to, self.now_ms);
-        db.attach(&to, replaced, detached, self.now_ms)
+        db.attach(&to, replaced, detached, true, self.now_ms)
             .expect("room");
     }
 
