@@ -244,6 +244,64 @@ fn unread_messages_cost_their_subscribers_and_no_keys() {
     });
 }
 
+/// A client that sends `request`, and soon stops reading.
+fn stall(server: &Server, request: &[u8]) -> Client {
+    let mut client = Client::connect_with_small_segments(server.address()).expect("a client");
+    // It may be evicted before the end.
+    let _ = client.try_send_raw(request);
+    client
+}
+
+#[test]
+fn stalled_subscribers_are_closed_in_place_of_larger_requests() {
+    const SUBSCRIBERS: usize = 50;
+    let server = start_full("64mb");
+    let mut client = server.connect();
+    let message = "x".repeat(MEGABYTE);
+    let mut subscribers = Vec::new();
+    for number in 0..SUBSCRIBERS {
+        let channel = number.to_string();
+        let mut subscriber = stall(&server, &encode(&["SUBSCRIBE", &channel]));
+        subscriber.reply();
+        subscribers.push(subscriber);
+        assert_eq!(client.cmd(&["PUBLISH", &channel, &message]).integer(), 1);
+    }
+
+    let value = message.repeat(2);
+    for _ in 0..10 {
+        assert_eq!(client.cmd(&["SET", "key", &value]).text(), "OK");
+        assert!(client.cmd(&["GET", "key"]).text() == value);
+    }
+    // The margin has room for the messages of 19.
+    let evicted = count(&mut client, "evicted_clients");
+    assert!((25..40).contains(&evicted), "{evicted} are evicted");
+}
+
+#[test]
+fn stalled_readers_and_writers_are_closed_in_place_of_larger_requests() {
+    let set = set_request("key", MEGABYTE);
+    let read = encode(&["LRANGE", "list", "0", "-1"]);
+    let open_transaction = [encode(&["MULTI"]), set.clone()].concat();
+    for request in [&read, &open_transaction, &set[..set.len() - 10]] {
+        let server = Server::start(&["--maxmemory", "32mb", "--compression", "no"]);
+        let mut client = server.connect();
+        let element = "x".repeat(10_000);
+        client.cmd(&[vec!["RPUSH", "list"], vec![&element; 100]].concat());
+        let mut stalled = Vec::new();
+        while count(&mut client, "evicted_clients") == 0 {
+            stalled.push(stall(&server, request));
+        }
+        wait_until("they are idle", || {
+            client.advance_clock(10_000);
+            let list = client.line("CLIENT LIST");
+            list.text().matches(" idle=0 ").count() <= 1
+        });
+
+        let value = "x".repeat(8 * MEGABYTE);
+        assert!(client.cmd(&["ECHO", &value]).text() == value);
+    }
+}
+
 #[test]
 fn a_full_cache_delivers_the_list_that_it_drains() {
     for requests in DRAINS {

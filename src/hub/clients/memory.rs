@@ -18,6 +18,14 @@ const GATEWAY_REPORT_MIN_BYTES: usize = 16 * 1024;
 /// Value of a share for a client that has disconnected.
 const GONE: usize = usize::MAX;
 
+/// A part of the sum that has a bound of its own.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Part {
+    /// See [`ClientMemory::lasting_bytes`].
+    Lasting,
+    All,
+}
+
 /// The sum over all clients.
 #[derive(Debug, Default)]
 pub struct ClientMemory {
@@ -97,9 +105,7 @@ impl ClientMemory {
         } else {
             lasting_bytes + client.buffer_bytes()
         };
-        // No key is evicted for unread messages, nor for anyone who lacks the password.
-        let has_lasting_buffers = client.has(flag::PUBSUB | flag::MONITOR | flag::STRANGER);
-        let lasting_bytes = if has_lasting_buffers {
+        let lasting_bytes = if client.has(flag::LASTING_BUFFERS) {
             bytes
         } else {
             lasting_bytes.min(bytes)
@@ -121,14 +127,21 @@ impl ClientMemory {
         bytes
     }
 
-    /// The most by which the end of a client lowers the sum.
-    pub(crate) fn freed_by(&self, client: &Client) -> i64 {
-        let counted_once_bytes = self.lent_values.orphaned_bytes() + self.message_bytes();
-        (client.counted_bytes() + client.shared_bytes().min(counted_once_bytes)) as i64
+    /// The most by which the end of a client lowers a part of the sum.
+    pub(crate) fn freed_by(&self, client: &Client, part: Part) -> i64 {
+        let (counted, orphaned_bytes) = match part {
+            Part::Lasting => (&client.counted_lasting_bytes, 0),
+            Part::All => (&client.counted_bytes, self.lent_values.orphaned_bytes()),
+        };
+        let counted_once_bytes = orphaned_bytes + self.messages_of(client) as usize;
+        (read_share(counted) + client.shared_bytes().min(counted_once_bytes)) as i64
     }
 
     /// The part of [`Self::freed_by`] that may be messages, which other clients await, too.
     pub(crate) fn messages_of(&self, client: &Client) -> i64 {
+        if !client.has(flag::GOT_LONG_MESSAGE) {
+            return 0;
+        }
         client.shared_bytes().min(self.message_bytes()) as i64
     }
 
@@ -155,6 +168,13 @@ impl ClientMemory {
     }
 }
 
+/// A client's share of a sum.
+fn read_share(share: &AtomicUsize) -> usize {
+    Some(share.load(Ordering::Relaxed))
+        .filter(|bytes| *bytes != GONE)
+        .unwrap_or(0)
+}
+
 /// Replaces a client's share of a sum.
 fn replace_share(sum: &AtomicUsize, share: &AtomicUsize, bytes: usize) {
     let replace = |counted| (counted != GONE && counted != bytes).then_some(bytes);
@@ -170,9 +190,7 @@ fn replace_share(sum: &AtomicUsize, share: &AtomicUsize, bytes: usize) {
 impl Client {
     /// The client's share of the sum.
     pub(crate) fn counted_bytes(&self) -> usize {
-        Some(self.counted_bytes.load(Ordering::Relaxed))
-            .filter(|bytes| *bytes != GONE)
-            .unwrap_or(0)
+        read_share(&self.counted_bytes)
     }
 
     /// Whether the gateway holds enough for the client to report it, or may have reported it
@@ -195,7 +213,7 @@ impl Client {
     }
 
     /// The memory of its requests and their replies.
-    fn buffer_bytes(&self) -> usize {
+    pub(crate) fn buffer_bytes(&self) -> usize {
         let buffers = [
             &self.query_bytes,
             &self.query_free_bytes,

@@ -20,7 +20,7 @@
 pub mod blocked;
 pub(crate) mod encoded_message;
 mod lent_values;
-mod memory;
+pub(crate) mod memory;
 pub(crate) mod outbox;
 mod registry;
 pub(crate) mod wake_queue;
@@ -99,6 +99,10 @@ pub mod flag {
     pub(super) const EVICTED: u32 = 1 << 22;
     /// Awaits the long reply of a write, which may be the only copy of what it has removed.
     pub const AWAITS_REMOVED: u32 = 1 << 23;
+    /// Has been sent a long message, so its unsent output may keep such messages alive.
+    pub(super) const GOT_LONG_MESSAGE: u32 = 1 << 24;
+    /// No key is evicted for unread messages, nor for anyone who lacks the password.
+    pub(crate) const LASTING_BUFFERS: u32 = PUBSUB | MONITOR | STRANGER;
 }
 
 /// Bits of [`Client::take_signals`]: reasons for waking the owning task.
@@ -459,6 +463,7 @@ impl Client {
             if part.len() < SHARED_REPLY_MIN || self.has(flag::NO_EVICT) {
                 part
             } else {
+                self.set(flag::GOT_LONG_MESSAGE, true);
                 self.messages.lend_orphan(part)
             }
         };

@@ -5,9 +5,13 @@
 //! have bounds of their own.
 //!
 //! Nobody waits for memory. Above the ceiling, keys are evicted for the requests and replies *in
-//! flight*, up to half of what the node can evict. If the sum passes its bound all the same,
-//! clients are evicted: first those that have not authenticated, then the largest ones. Those
-//! that await the long reply of a write come last, because they cannot ask for it again.
+//! flight*, up to half of what the node can evict. The rest is *lasting* memory, such as unread
+//! messages. Beyond the margin it may only borrow free memory, and its own holders are evicted when
+//! that runs out.
+//!
+//! If the sum passes its bound all the same, clients are evicted: first those that have not
+//! authenticated, then the largest ones, among which stalled clients weigh more. Those that await
+//! the long reply of a write come last, because they cannot ask for it again.
 //!
 //! The eviction of a link from a gateway would fail the requests of all its clients. So the replies
 //! of all links together are limited before they are built, and links are spared until they alone
@@ -19,12 +23,17 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::Hub;
+use crate::clients::memory::Part;
 use crate::clients::{Client, flag};
 use crate::events::action::Cause;
 use larder_base::budget::Budget;
 use larder_base::limits::READ_BYTES;
 use larder_config::Config;
 use larder_config::buffer_limits::{ClientsLimit, ScriptsLimit};
+
+/// In the order of eviction, the buffers of a client count once more for each such time without
+/// traffic. Otherwise many stalled clients would stay, and each larger request would be closed.
+const STALL_MS: i64 = 100;
 
 /// The present bounds for clients, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -131,7 +140,11 @@ impl Hub {
     pub fn reserve_for_client(&self, client: &Client, bytes: usize, config: &Config) -> bool {
         client.reserved_bytes.store(bytes, Relaxed);
         let own_bytes = self.clients.memory.count(client) as i64;
-        let mut max_bytes = self.make_room_for_clients(config);
+        let mut max_bytes = if client.has(flag::LASTING_BUFFERS) {
+            self.client_bounds(config).max
+        } else {
+            self.make_room_for_clients(config)
+        };
         if client.has(flag::AWAITS_REMOVED) {
             max_bytes += self.extra_for_removed(max_bytes, config);
         }
@@ -160,11 +173,17 @@ impl Hub {
 
     /// Evicts keys or clients if the sum exceeds its bound.
     pub(super) fn balance_clients(&self, config: &Config) {
-        self.clients.memory.lent_values.find_orphans();
+        let memory = &self.clients.memory;
+        memory.lent_values.find_orphans();
         let max_bytes = self.make_room_for_clients(config);
-        if self.clients.memory.bytes().cast_signed() > max_bytes {
-            self.evict_largest(max_bytes, config);
+
+        let margin = self.keyspace.ledger.budget().margin();
+        if memory.lasting_bytes() > margin {
+            let in_flight = memory.bytes().cast_signed() - memory.lasting_bytes();
+            let lasting_max = margin.max(self.client_bounds(config).max - in_flight);
+            self.evict_largest(Part::Lasting, lasting_max, config);
         }
+        self.evict_largest(Part::All, max_bytes, config);
     }
 
     /// The bytes beyond `max_bytes` that the replies of writes may take together. Such a reply may
@@ -199,10 +218,7 @@ impl Hub {
         let budget = self.keyspace.ledger.budget();
         let has_room = budget.in_flight <= READ_BYTES as i64 || self.evict_keys_for_clients();
 
-        if has_room
-            && config.maxmemory_clients == ClientsLimit::Auto
-            && self.clients.memory.lasting_bytes() <= budget.margin()
-        {
+        if has_room && config.maxmemory_clients == ClientsLimit::Auto {
             budget.clients_max_by_eviction()
         } else {
             self.client_bounds(config).max
@@ -224,17 +240,25 @@ impl Hub {
         true
     }
 
-    #[cold]
-    fn evict_largest(&self, max_bytes: i64, config: &Config) {
+    /// Evicts the holders of a part of the sum, if that exceeds `max_bytes`.
+    fn evict_largest(&self, part: Part, max_bytes: i64, config: &Config) {
         let memory = &self.clients.memory;
+        let excess = || match part {
+            Part::Lasting => memory.lasting_bytes() - max_bytes,
+            Part::All => memory.bytes().cast_signed() - max_bytes,
+        };
+        if excess() <= 0 {
+            return;
+        }
         let Some(_alone) = memory.eviction.try_lock() else {
             return;
         };
 
+        let freed_by = |client: &Arc<Client>| memory.freed_by(client, part);
         let mut clients = self.clients.list();
         let links = clients.iter().filter(|client| client.is_shared_link());
-        let link_bytes = links.map(|link| memory.freed_by(link)).sum::<i64>();
-        let mut excess_bytes = memory.bytes().cast_signed() - max_bytes;
+        let link_bytes = links.map(freed_by).sum::<i64>();
+        let mut excess_bytes = excess();
         // The end of a shared link would hit all the clients that it serves. So these links are
         // spared, unless they alone exceed the bound by more than half.
         if link_bytes <= max_bytes + max_bytes / 2 {
@@ -245,34 +269,43 @@ impl Hub {
         let awaiting = clients
             .iter()
             .filter(|client| client.has(flag::AWAITS_REMOVED));
-        let removed_bytes = awaiting.map(|client| memory.freed_by(client)).sum::<i64>();
+        let removed_bytes = awaiting.map(freed_by).sum::<i64>();
         excess_bytes -= removed_bytes.min(self.extra_for_removed(max_bytes, config));
         // Earlier victims count until their buffers are freed, but need no successors.
-        excess_bytes -= self
-            .clients
-            .killed()
-            .iter()
-            .map(|client| memory.freed_by(client))
-            .sum::<i64>();
+        excess_bytes -= self.clients.killed().iter().map(freed_by).sum::<i64>();
 
-        clients.retain(|client| excess_bytes > 0 && memory.freed_by(client) > 0);
+        clients.retain(|client| excess_bytes > 0 && freed_by(client) > 0);
+        let now = self.clock.unix_time();
         clients.sort_by_cached_key(|client| {
-            let bytes = memory.freed_by(client);
+            let mut bytes = freed_by(client);
             // Otherwise one writer that reads no replies would cost all small clients first.
             let is_large = bytes > READ_BYTES as i64;
             let can_repeat = !client.has(flag::AWAITS_REMOVED);
+            // With an explicit limit, a stall does not count, as in Redis.
+            if config.maxmemory_clients == ClientsLimit::Auto {
+                let buffered = client.buffer_bytes() as i64 + client.unsent_bytes() as i64;
+                let idle_ms = client.idle_time(now).as_millis() as i64;
+                bytes += buffered.min(bytes).saturating_mul(idle_ms) / STALL_MS;
+            }
             Reverse((client.has(flag::STRANGER), is_large, can_repeat, bytes))
         });
 
+        // The bytes that count for several of these clients, because they await the same messages.
+        let messages = clients.iter().map(|client| memory.messages_of(client));
+        let mut repeated_bytes = (messages.sum::<i64>() - memory.message_bytes() as i64).max(0);
         for (rank, client) in clients.iter().enumerate() {
             if excess_bytes <= 0 {
                 break;
             }
             // A message goes only with its last recipient, and the next client may be one.
-            let awaited_bytes = clients.get(rank + 1).map_or(0, |next| {
-                memory.messages_of(next).min(memory.messages_of(client))
-            });
-            excess_bytes -= memory.freed_by(client) - awaited_bytes;
+            let next_bytes = clients
+                .get(rank + 1)
+                .map_or(0, |next| memory.messages_of(next));
+            let awaited_bytes = next_bytes
+                .min(memory.messages_of(client))
+                .min(repeated_bytes);
+            repeated_bytes -= awaited_bytes;
+            excess_bytes -= freed_by(client) - awaited_bytes;
             memory.awaits_victims.store(true, Relaxed);
             self.evict_client(client, client.memory_bytes());
         }
