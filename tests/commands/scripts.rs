@@ -545,3 +545,27 @@ fn time_is_constant_within_a_script() {
         return a[1] == b[1] and a[2] == b[2]";
     assert_eq!(eval(&mut client, source, &[], &[]), "1");
 }
+
+/// Redis does not let keys expire in a busy script either.
+#[test]
+fn time_advances_in_a_busy_script_but_its_keys_do_not_expire() {
+    const WAIT: &str = "local function now() local t = redis.call('TIME') return t[1] * 1e6 + t[2] end \
+        local start = now() repeat until now() > start + 100000";
+    let server = Server::start(&["--busy-reply-threshold", "10"]);
+    let mut client = server.connect();
+    assert_eq!(eval(&mut client, WAIT, &[], &[]), "nil");
+
+    let source =
+        format!("redis.call('SET', 'k', 'v', 'PX', 50) {WAIT} return redis.call('PTTL', 'k')");
+    assert_eq!(eval(&mut client, &source, &[], &[]), "50");
+
+    let library =
+        format!("#!lua name=lib\nredis.register_function('wait', function() {source} end)");
+    assert!(!client.cmd(&["FUNCTION", "LOAD", &library]).is_error());
+    client.check_all(
+        "FCALL wait 0 => 50
+        MULTI         => OK
+        FCALL wait 0  => QUEUED
+        EXEC          => [50]",
+    );
+}

@@ -93,8 +93,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
 ];
 
 fn time(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    // Time does not advance within a script.
-    let now_us = if cx.session.in_script {
+    // As in Redis, the time stands still in a script until that is busy, so a script that waits for
+    // a later time ends. Its keys still expire by the time of its start.
+    let now_us = if cx.session.in_script && !cx.session.is_script_busy {
         cx.now_ms * 1000
     } else {
         cx.worker.clock.wall_us()

@@ -292,6 +292,8 @@ pub struct Session {
     pub run_mode: RunMode,
     /// A script runs the current command.
     pub in_script: bool,
+    /// That script has run for longer than `busy-reply-threshold`.
+    pub is_script_busy: bool,
     /// Position in the queues of a blocking command that must retry, and its deadline in Unix ms.
     pub queue_ticket: Option<(u64, Option<u64>)>,
     pub subscriptions: Subscriptions,
@@ -331,6 +333,7 @@ impl Session {
             network: ClientNetwork::Internal,
             run_mode: RunMode::Direct,
             in_script: false,
+            is_script_busy: false,
             queue_ticket: None,
             subscriptions: Subscriptions::default(),
             pending_pushes: None,

@@ -205,6 +205,7 @@ impl<'a> ScriptRun<'a> {
         let threshold_ms = cx.worker.config().busy_reply_threshold;
         if threshold_ms != 0 && long_for_ms >= threshold_ms {
             cx.hub.scripting.running.mark_over_threshold(&run);
+            cx.session.is_script_busy = true;
         }
 
         if elapsed_ns >= self.next_release_ns && long_for_ms >= cx.worker.client_hold_max_ms() {
@@ -314,6 +315,7 @@ impl<'a> ScriptRun<'a> {
     /// unlocks them, so other clients see the script's writes as a whole.
     pub(crate) fn finish(self, cx: &mut Cx<'_>) {
         let Some(run) = self.registration else { return };
+        cx.session.is_script_busy = false;
         cx.data.relock_reserved();
         let reserved = cx.data.release_reserved();
         cx.hub.scripting.running.unregister(&cx.hub.keyspace, &run);
