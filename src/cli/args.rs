@@ -4,7 +4,8 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand, value_parser};
+use anyhow::Context;
+use clap::{ArgMatches, Args, Subcommand, value_parser};
 use clap_complete::Shell;
 
 use crate::cluster::ClusterTask;
@@ -13,6 +14,7 @@ use crate::console::args::ConsoleArgs;
 use crate::transfer::estimate::EstimateArgs;
 use crate::transfer::{ExportArgs, ImportArgs};
 use crate::watch::events::EventsArgs;
+use larder_client::endpoint::{DEFAULT_PORT, ServerUrl};
 
 /// Default timeout of a subcommand's steps.
 pub(crate) const STEP_SECONDS: u64 = 5;
@@ -109,8 +111,11 @@ pub(crate) struct ServerFlags {
     /// Unix socket, instead of host and port
     #[arg(short = 's', long, value_name = "unixsocket")]
     pub unixsocket: Option<String>,
+    /// Server as redis://user:password@host:port/database; rediss:// for TLS
+    #[arg(short = 'u', value_name = "URL")]
+    pub url: Option<String>,
     /// ACL user [default: default]
-    #[arg(short, long, value_name = "user")]
+    #[arg(long, value_name = "user")]
     pub user: Option<String>,
     /// Password, visible to other users in `ps`
     /// [default: REDISCLI_AUTH, or the configuration's for its own server]
@@ -146,4 +151,36 @@ pub(crate) struct ServerFlags {
     /// Configuration file of the server
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
+}
+
+impl ServerFlags {
+    /// Sets the flags that `-u` stands for, and returns the URL's database.
+    ///
+    /// # Errors
+    /// The URL is invalid.
+    pub(crate) fn apply_url(&mut self, matches: &ArgMatches) -> anyhow::Result<Option<u64>> {
+        let Some(url) = self.url.take() else {
+            return Ok(None);
+        };
+        let url = ServerUrl::parse(&url).context("-u")?;
+        self.tls |= url.uses_tls;
+        merge_url_part(&mut self.host, url.host, "host", matches);
+        merge_url_part(&mut self.port, url.port, "port", matches);
+        merge_url_part(&mut self.user, url.user, "user", matches);
+        merge_url_part(&mut self.password, url.password, "password", matches);
+        self.port.get_or_insert(DEFAULT_PORT);
+        Ok(url.database)
+    }
+}
+
+/// As in redis-cli, the later one of the flag `id` and the URL counts.
+pub(crate) fn merge_url_part<T>(
+    flag: &mut Option<T>,
+    part: Option<T>,
+    id: &str,
+    matches: &ArgMatches,
+) {
+    if part.is_some() && matches.index_of(id) < matches.index_of("url") {
+        *flag = part;
+    }
 }

@@ -282,11 +282,27 @@ fn subcommand(
         Err(text) => return Ok(Invocation::Print(text)),
     };
 
-    let target_of = |flags: &ServerFlags| anyhow::Ok(defaults.target(flags)?.0);
-    Ok(match Task::from_arg_matches(&matches)? {
+    let task = Task::from_arg_matches(&matches)?;
+    let mut own_matches = &matches;
+    while let Some((_, inner)) = own_matches.subcommand() {
+        own_matches = inner;
+    }
+
+    let copies_keys = matches!(task, Task::Import { .. } | Task::Export { .. });
+    let with_url = |flags: &ServerFlags| {
+        let mut flags = flags.clone();
+        let database = flags.apply_url(own_matches)?;
+        if copies_keys && database.is_some_and(|number| number != 0) {
+            bail!("-u: each key stays in its own database; remove the database from the URL");
+        }
+        Ok(flags)
+    };
+    let target_of = |flags: &ServerFlags| anyhow::Ok(defaults.target(&with_url(flags)?)?.0);
+
+    Ok(match task {
         Task::Cli(args) if args.version => Invocation::Print(manner.version(defaults)?),
         Task::Cli(mut args) => {
-            args.apply_url(matches.subcommand().map_or(&matches, |(_, own)| own))?;
+            args.apply_url(own_matches)?;
             let console = Console::new(args, manner, defaults)?;
             Invocation::run(|| {
                 Ok(Output {
@@ -295,7 +311,8 @@ fn subcommand(
                 })
             })
         }
-        Task::Healthcheck(args) => {
+        Task::Healthcheck(mut args) => {
+            args.server.apply_url(own_matches)?;
             let probe = defaults.healthcheck(&args)?;
             Invocation::run_to_end(move || probe.run())
         }
@@ -329,7 +346,7 @@ fn subcommand(
             Invocation::run(move || estimate::run(&args, &config, &complain))
         }
         Task::Import { import, server } => {
-            let (target, config) = defaults.target(&server)?;
+            let (target, config) = defaults.target(&with_url(&server)?)?;
             let transfer = Transfer::import(&import, &config)?;
             Invocation::run(move || transfer.run(&target, &complain))
         }

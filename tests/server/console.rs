@@ -233,6 +233,31 @@ fn logins_and_urls_are_those_of_redis_cli() {
 }
 
 #[test]
+fn each_subcommand_takes_a_url() {
+    let server = Server::start(&["--requirepass", "secret"]);
+    let dir = TempDir::new().expect("a folder");
+    for (line, rest, code, said) in [
+        ("status", "/1", 0, "ok"),
+        ("healthcheck", "", 0, ""),
+        ("events", "", 0, "started"),
+        ("cluster status", "", 1, "cluster"),
+        ("export keys.rdb", "/0", 0, ""),
+        ("export keys.rdb", "/1", 1, "remove the database"),
+        ("import keys.rdb", "/1", 1, "remove the database"),
+    ] {
+        let url = format!("redis://:secret@localhost:{}{rest}", server.port());
+        let mut command = Command::new(larder_path());
+        command.current_dir(&dir).args(line.split(' '));
+        let finished = tool::run(command.args(["-u", &url]), b"");
+        assert!(
+            finished.status.code() == Some(code) && finished.all().contains(said),
+            "{line}: {}",
+            finished.all()
+        );
+    }
+}
+
+#[test]
 fn under_its_own_name_an_error_is_the_exit_code() {
     let dir = TempDir::new().expect("a folder");
     let server = Server::start(&[

@@ -10,8 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use clap::{Arg, ArgMatches, Args};
 
-use crate::args::ServerFlags;
-use larder_client::endpoint::{DEFAULT_PORT, ServerUrl};
+use crate::args::{ServerFlags, merge_url_part};
 
 /// The modes of redis-cli that this client lacks, each with its replacement.
 const MISSING_MODES: [(&[&str], &str); 8] = [
@@ -48,15 +47,12 @@ const MISSING_MODES: [(&[&str], &str); 8] = [
 
 /// The arguments of `larder cli`.
 #[derive(Debug, Args)]
-#[command(args_override_self = true, mut_arg("user", |user| user.short(None)), mut_args(take_any_value))]
+#[command(args_override_self = true, mut_args(take_any_value))]
 #[command(args(flags_without_effect()))]
 #[command(after_help = "`larder cluster` replaces the mode --cluster of redis-cli.")]
 pub(crate) struct ConsoleArgs {
     #[command(flatten)]
     pub(super) server: ServerFlags,
-    /// Server as redis://user:password@host:port/database; rediss:// for TLS
-    #[arg(short = 'u', value_name = "URL")]
-    url: Option<String>,
     /// Read the password from the standard input
     #[arg(long)]
     pub(super) askpass: bool,
@@ -276,29 +272,10 @@ fn parse_database(text: &str) -> anyhow::Result<u64> {
 }
 
 impl ConsoleArgs {
-    /// Sets the flags that `-u` stands for. As in redis-cli, the later one of a flag and the URL
-    /// counts.
-    ///
-    /// # Errors
-    /// The URL is invalid.
+    /// As [`ServerFlags::apply_url`], with the database.
     pub(crate) fn apply_url(&mut self, matches: &ArgMatches) -> anyhow::Result<()> {
-        fn merge<T>(flag: &mut Option<T>, part: Option<T>, id: &str, matches: &ArgMatches) {
-            if part.is_some() && matches.index_of(id) < matches.index_of("url") {
-                *flag = part;
-            }
-        }
-        let Some(url) = self.url.take() else {
-            return Ok(());
-        };
-        let url = ServerUrl::parse(&url).context("-u")?;
-        let flags = &mut self.server;
-        flags.tls |= url.uses_tls;
-        merge(&mut flags.host, url.host, "host", matches);
-        merge(&mut flags.port, url.port, "port", matches);
-        merge(&mut flags.user, url.user, "user", matches);
-        merge(&mut flags.password, url.password, "password", matches);
-        merge(&mut self.database, url.database, "database", matches);
-        flags.port.get_or_insert(DEFAULT_PORT);
+        let database = self.server.apply_url(matches)?;
+        merge_url_part(&mut self.database, database, "database", matches);
         Ok(())
     }
 }
