@@ -128,7 +128,7 @@ errors! {
     InvalidDbIndex => "ERR invalid DB index",
     InvalidFirstDb => "ERR invalid first DB index",
     InvalidSecondDb => "ERR invalid second DB index",
-    SelectInCluster => "ERR SELECT is not allowed in cluster mode",
+    SelectInCluster => "ERR SELECT is not allowed in cluster mode. For other databases, connect to the gateway at gateway-port",
     SwapdbInCluster => "ERR SWAPDB is not allowed in cluster mode",
     GatewaySwapdb => "ERR SWAPDB is not supported: the databases of a cluster are on different nodes. Use RENAME or MOVE",
     SelectOtherNode => "ERR SELECT of another database is not allowed in a transaction or script: it may be on another \

@@ -732,8 +732,8 @@ fn cluster_nodes_have_a_single_database() {
             READWRITE => OK
             ASKING => OK
             SELECT 0 => OK
-            SELECT 1 => -ERR SELECT is not allowed in cluster mode
-            SELECT 99 => -ERR SELECT is not allowed in cluster mode
+            SELECT 1 => -ERR SELECT is not allowed in cluster mode. For other databases, connect to the gateway at gateway-port
+            SELECT 99 => -ERR SELECT is not allowed in cluster mode. For other databases, connect to the gateway at gateway-port
             SELECT x => -ERR value is not an integer or out of range
             SWAPDB 0 1 => -ERR SWAPDB is not allowed in cluster mode
             MOVE k 1 => -ERR MOVE is not allowed in cluster mode
