@@ -22,21 +22,23 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now: UnixTime) -> Vec<Even
     }
 
     for old in &before.members {
-        match after.member(old.id).map(|new| new.absence) {
-            None => events.push(removal(before, old, now)),
-            Some(Some(absence))
-                if old
-                    .absence
-                    .is_none_or(|known| known.version != absence.version) =>
-            {
-                events.extend(
-                    after
-                        .member(old.id)
-                        .map(|new| departure(before, new, absence, now)),
-                );
-            }
-            Some(_) => {}
+        let known_absence = old.absence.map(|absence| absence.version);
+        let mut event = match after.member(old.id) {
+            None => removal(before, old, now),
+            Some(new) => match new.absence {
+                Some(absence) if known_absence != Some(absence.version) => {
+                    departure(before, new, absence, now)
+                }
+                _ => continue,
+            },
+        };
+
+        // A node without a directory restarts as a new member with the same name.
+        let is_successor = |new: &Member| new.name == old.name && new.joined_at > old.joined_at;
+        if after.present().any(is_successor) {
+            event.text.insert_str(0, "the earlier process of ");
         }
+        events.push(event);
     }
 
     for new in after.present() {
@@ -243,6 +245,31 @@ mod tests {
         assert_eq!(
             tell(&mut replicated(2, 1), |table| resumed(table, 1)),
             "node-1 (127.0.0.1) restarted"
+        );
+    }
+
+    #[test]
+    fn a_member_is_told_apart_from_its_successor() {
+        let successor = Member {
+            id: member(9).id,
+            ..member(1)
+        };
+        let failure = |table: &SlotTable| absent(table, &[1], MembershipState::Active, 10);
+
+        let mut table = replicated(3, 1);
+        tell(&mut table, failure);
+        let told = tell(&mut table, |_| TableChange::Join(successor.clone()));
+        assert!(
+            told.contains("the earlier process of node-1 (127.0.0.1) was removed"),
+            "{told}"
+        );
+
+        let mut table = replicated(3, 1);
+        tell(&mut table, |_| TableChange::Join(successor));
+        let told = tell(&mut table, failure);
+        assert!(
+            told.starts_with("!the earlier process of node-1 (127.0.0.1) failed"),
+            "{told}"
         );
     }
 
