@@ -156,6 +156,11 @@ fn common_command_lines_start_the_server() {
         ),
         (&["--databases", "1000"], "databases", "16"),
         (
+            &["--cluster-bus-port-protected-mode", "no", "--port", "7000"],
+            "port",
+            "7000",
+        ),
+        (
             &["--tls-protocols", "TLSv1.1 TLSv1.3"],
             "tls-protocols",
             "TLSv1.3",

@@ -19,6 +19,8 @@ const WITHOUT_EFFECT: &[&str] = &[
     "close-on-slave-write",
     "cluster-allow-*",
     "cluster-blacklist-ttl",
+    // Nodes on other machines must always prove `cluster-secret`, which is what `yes` asks for.
+    "cluster-bus-port-protected-mode",
     "cluster-compatibility-sample-ratio",
     "cluster-config-*",
     "cluster-databases",
