@@ -1,7 +1,5 @@
 //! Limits for memory outside of the store, whose defaults follow `maxmemory`.
 
-use std::sync::LazyLock;
-
 use crate::container;
 use crate::error::InvalidValue;
 use crate::param::ValueKind;
@@ -76,10 +74,8 @@ impl ScriptsLimit {
     /// The limit for this `maxmemory`. Without that, it follows the memory of the machine.
     #[inline]
     pub fn bytes(&self, maxmemory_bytes: u64) -> u64 {
-        static MACHINE_BYTES: LazyLock<u64> =
-            LazyLock::new(|| container::memory_bytes().unwrap_or(0));
         let base_bytes = if maxmemory_bytes == 0 {
-            *MACHINE_BYTES
+            *container::INITIAL_MEMORY_BYTES
         } else {
             maxmemory_bytes
         };

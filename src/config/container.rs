@@ -9,6 +9,9 @@ use larder_base::os::{OS, OperatingSystem};
 /// unknown.
 pub(crate) static MACHINE_NAME: LazyLock<String> = LazyLock::new(|| OS.machine_name());
 
+/// [`memory_bytes`] at the first use, or 0, for requests: that function reads several files.
+pub static INITIAL_MEMORY_BYTES: LazyLock<u64> = LazyLock::new(|| memory_bytes().unwrap_or(0));
+
 /// Cores available to this process by CPU affinity and cgroup quota; at least 1.
 pub(crate) fn cores() -> usize {
     // On Linux the standard library applies the affinity mask and the cgroup quota, rounded down.

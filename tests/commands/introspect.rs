@@ -5,6 +5,7 @@
 
 use support::client::Client;
 use support::frame::Frame;
+use support::invalidated_pages::for_numbers;
 use support::server::{Server, both_protocols, wait_until};
 
 /// Runs a script over both protocols, each time on an empty server.
@@ -678,6 +679,55 @@ fn info_estimates_the_average_ttl() {
         .find_map(|field| field.strip_prefix("avg_ttl="));
     let mean_ms: u64 = mean.and_then(|mean| mean.parse().ok()).expect("a number");
     assert!((1_300_000..2_700_000).contains(&mean_ms), "{mean_ms}");
+}
+
+#[test]
+fn the_average_ttl_finds_a_rare_key_and_weighs_a_hash_tag() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    client.advance_clock(0);
+    for_numbers(&mut client, "INCR key:#", 20_000);
+    client.check("SET rare v EX 1000", "OK");
+    assert_eq!(
+        info(&mut client, "keyspace", "db0"),
+        "keys=20001,expires=1,avg_ttl=1000000,subexpiry=0"
+    );
+
+    // One shard has 10,000 short TTLs, and each of the others a few long ones.
+    for_numbers(&mut client, "EXPIRE key:# 1000", 100);
+    for_numbers(&mut client, "INCR {tag}#", 10_000);
+    for_numbers(&mut client, "EXPIRE {tag}# 2", 10_000);
+    // An estimate serves for 100 ms.
+    client.advance_clock(100);
+    let row = info(&mut client, "keyspace", "db0");
+    let mean = row
+        .split(',')
+        .find_map(|field| field.strip_prefix("avg_ttl="));
+    let mean_ms: u64 = mean.and_then(|mean| mean.parse().ok()).expect("a number");
+    assert!((1_000..200_000).contains(&mean_ms), "{row}");
+}
+
+/// Draws in each database of each shard would make INFO a hundred times as expensive.
+#[test]
+fn ttls_in_many_shards_and_databases_add_little_to_the_cost_of_info() {
+    let server = Server::start(&["--shards", "128"]);
+    let mut client = server.connect();
+    let [without_us, with_us] = ["INCR key:#", "EXPIRE key:# 1000"].map(|line| {
+        for database in 0..16 {
+            client.check(&format!("SELECT {database}"), "OK");
+            for_numbers(&mut client, line, 500);
+        }
+        let before_us = cpu_us(&mut client);
+        for _ in 0..300 {
+            client.line("INFO");
+        }
+        cpu_us(&mut client) - before_us
+    });
+    // The CPU time grows in steps of 10 ms.
+    assert!(
+        with_us < 8 * (without_us + 20_000),
+        "{without_us} µs, then {with_us} µs"
+    );
 }
 
 /// redis-cli takes the first occurrence of a field's name, whatever precedes it.

@@ -3,6 +3,7 @@
 use tracing::{error, info};
 
 use crate::acl::sources as users;
+use crate::admin::info::census::Census;
 use crate::admin::introspect::help_row;
 use crate::agreed::{self, PARAMETERS};
 use crate::cache::rule_effects;
@@ -255,7 +256,8 @@ pub(crate) fn install_agreed(hub: &Hub, agreed: &AgreedSettings) {
 
 fn resetstat(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let totals = cx.hub.stats.totals();
-    cx.hub.stats.baseline.set(totals, cx.data.removal_stats());
+    let removals = Census::take(&mut cx.data).removals;
+    cx.hub.stats.baseline.set(totals, removals);
     cx.hub.clients.reset_counters();
     for stats in cx.hub.stats.threads() {
         stats.errors.reset();

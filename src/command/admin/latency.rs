@@ -303,8 +303,7 @@ fn graph(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn histogram(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let totals = cx.hub.stats.totals();
-    let (recent, _) = cx.hub.stats.baseline.since(&totals, Default::default());
+    let recent = cx.hub.stats.commands_since_reset();
 
     let mut selected: Vec<&Command> = Vec::new();
     if args.len() == 2 {
@@ -321,11 +320,7 @@ fn histogram(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mark = cx.reply.deferred_array();
     let mut shown = 0;
     for entry in selected {
-        let Some(row) = recent
-            .commands
-            .get(entry.id)
-            .filter(|row| !row.latency.is_empty())
-        else {
+        let Some(row) = recent.get(entry.id).filter(|row| !row.latency.is_empty()) else {
             continue;
         };
         cx.reply.bulk_str(&entry.full_name);

@@ -7,6 +7,7 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
 use crate::acl::check::{sees_stored_sizes, shown_bytes};
+use crate::admin::info::census::Census;
 use crate::admin::introspect::help_row;
 use crate::core::context::Cx;
 use crate::core::options::Options;
@@ -15,7 +16,6 @@ use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{KeySpec, RO};
 use crate::core::spec::{CommandGroup, Handler, Spec};
 use larder_base::os::{OS, OperatingSystem};
-use larder_base::sort::ColdSort;
 use larder_hub::clients::Client;
 use larder_hub::memory::allocator::{self, AllocatorBytes};
 use larder_resp::args::Args;
@@ -138,12 +138,8 @@ struct MemoryTotals {
     resident: u64,
     allocator: AllocatorBytes,
     buffers: u64,
-    backlog: u64,
-    keys: u64,
     reusable: u64,
-    /// For each database: its number, the bytes of the index and queues, and the bytes of the
-    /// expiry index.
-    databases: Vec<(usize, u64, u64)>,
+    census: Census,
 }
 
 impl MemoryTotals {
@@ -151,39 +147,15 @@ impl MemoryTotals {
         let hub = cx.hub;
         let clients = hub.clients.list();
         let shown = shown_bytes(hub, cx.session);
-        let mut sums = Self {
+        Self {
             used: shown(hub.keyspace.counted_bytes()),
             peak: shown(hub.keyspace.peak_bytes()),
             resident: OS.resident_bytes(),
             allocator: allocator::bytes().map(shown),
             buffers: clients.iter().map(|client| buffer_bytes(client)).sum(),
-            backlog: 0,
-            keys: 0,
             reusable: shown(hub.keyspace.reusable_bytes()),
-            databases: Vec::new(),
-        };
-
-        cx.data.for_each_shard(|_, shard| {
-            sums.backlog += shard.log_buffer_bytes() as u64;
-            for (number, db) in shard.dbs().filter(|(_, db)| db.entries() > 0) {
-                sums.keys += db.entries() as u64;
-                let expiry = db.expiry_index_bytes() as u64;
-                let main = db.overhead_bytes() as u64 - expiry;
-                match sums.databases.iter_mut().find(|row| row.0 == number) {
-                    Some(row) => *row = (number, row.1 + main, row.2 + expiry),
-                    None => sums.databases.push((number, main, expiry)),
-                }
-            }
-        });
-        sums.databases.cold_sort();
-        sums
-    }
-
-    fn overhead(&self) -> u64 {
-        self.databases
-            .iter()
-            .map(|(_, main, expiry)| main + expiry)
-            .sum()
+            census: Census::take(&mut cx.data),
+        }
     }
 }
 
@@ -217,14 +189,18 @@ fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let resident = sums.resident;
     let jemalloc = sums.allocator;
     let accounted = cx.hub.process.resident.accounted_bytes(used);
-    let overhead = sums.overhead();
+    let overhead = sums.census.sum(|counts| counts.overhead_bytes);
+    let keys = sums.census.sum(|counts| counts.keys);
     let dataset = used.saturating_sub(overhead);
 
     let head = [
         ("peak.allocated", StatValue::Bytes(sums.peak)),
         ("total.allocated", StatValue::Bytes(used)),
         ("startup.allocated", StatValue::Bytes(0)),
-        ("replication.backlog", StatValue::Bytes(sums.backlog)),
+        (
+            "replication.backlog",
+            StatValue::Bytes(sums.census.log_bytes),
+        ),
         ("clients.slaves", StatValue::Bytes(0)),
         ("clients.normal", StatValue::Bytes(sums.buffers)),
         ("cluster.links", StatValue::Bytes(0)),
@@ -234,10 +210,10 @@ fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     ];
     let tail = [
         ("overhead.total", StatValue::Bytes(overhead)),
-        ("keys.count", StatValue::Bytes(sums.keys)),
+        ("keys.count", StatValue::Bytes(keys)),
         (
             "keys.bytes-per-key",
-            StatValue::Bytes(used.checked_div(sums.keys).unwrap_or(0)),
+            StatValue::Bytes(used.checked_div(keys).unwrap_or(0)),
         ),
         ("dataset.bytes", StatValue::Bytes(dataset)),
         ("dataset.percentage", percent(dataset, used)),
@@ -271,22 +247,25 @@ fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         ("fragmentation.bytes", difference(resident, accounted)),
     ];
 
-    cx.reply.map(head.len() + sums.databases.len() + tail.len());
+    let databases = sums.census.databases.iter().enumerate();
+    let databases = databases.filter(|(_, counts)| counts.keys > 0);
+    cx.reply
+        .map(head.len() + databases.clone().count() + tail.len());
     for (name, value) in &head {
         write(cx.reply, name, value);
     }
-    for (number, main, expiry) in &sums.databases {
+    for (number, counts) in databases {
         cx.reply.bulk_str(&format!("db.{number}"));
         cx.reply.map(2);
         write(
             cx.reply,
             "overhead.hashtable.main",
-            &StatValue::Bytes(*main),
+            &StatValue::Bytes(counts.overhead_bytes - counts.expiry_index_bytes),
         );
         write(
             cx.reply,
             "overhead.hashtable.expires",
-            &StatValue::Bytes(*expiry),
+            &StatValue::Bytes(counts.expiry_index_bytes),
         );
     }
     for (name, value) in &tail {

@@ -16,7 +16,7 @@ pub(crate) mod config;
 pub(crate) mod connection;
 pub(crate) mod debug;
 pub(crate) mod flush;
-pub(crate) mod info;
+pub mod info;
 pub(crate) mod introspect;
 pub(crate) mod latency;
 pub(crate) mod memory;

@@ -21,7 +21,6 @@ use larder_store::index::prefetch::PrefetchTarget;
 use larder_store::key::{Key, ShardMap};
 use larder_store::keyspace::Keyspace;
 use larder_store::keyspace::guard::ShardGuard;
-use larder_store::memory::stats::RemovalStats;
 use larder_store::shard::Shard;
 use larder_store::shard_set::ShardSet;
 
@@ -516,13 +515,6 @@ impl<'a> Data<'a> {
         } else {
             db.find(key, now_ms)
         }
-    }
-
-    /// Returns the numbers of expired and evicted entries since the start.
-    pub(crate) fn removal_stats(&mut self) -> RemovalStats {
-        let mut sum = RemovalStats::default();
-        self.for_each_shard(|_, shard| sum = sum + shard.removals());
-        sum
     }
 
     /// Visits the parts of the session's database that exist, with the numbers of their shards. It

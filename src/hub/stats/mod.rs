@@ -24,8 +24,8 @@ use std::iter::repeat_with;
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, OnceLock};
 
-use crate::stats::workers::{Totals, WorkerStats};
-use larder_base::limits::REPLACED_THREADS_MAX;
+use crate::stats::workers::{CommandTotals, Totals, WorkerStats};
+use larder_base::limits::{DATABASES_MAX, REPLACED_THREADS_MAX};
 use larder_base::lock::Mutex;
 use larder_store::curve::forecast::ReadTotals;
 
@@ -51,6 +51,16 @@ pub struct Stats {
     pub latency: latency::LatencyMonitor,
     pub slowlog: slowlog::Slowlog,
     pub usage: usage::Usage,
+    /// The last estimates of INFO, by database.
+    pub average_ttls: Mutex<[AverageTtl; DATABASES_MAX]>,
+}
+
+/// An estimate of the average TTL in a database.
+#[derive(Clone, Copy, Default)]
+pub struct AverageTtl {
+    /// Unix time of the sample.
+    pub drawn_at_ms: u64,
+    pub ttl_ms: u64,
 }
 
 impl Stats {
@@ -70,6 +80,7 @@ impl Stats {
             latency: Default::default(),
             slowlog: Default::default(),
             usage: Default::default(),
+            average_ttls: Default::default(),
         }
     }
 
@@ -87,6 +98,21 @@ impl Stats {
     /// The sum of the counters of all threads since the start.
     pub fn totals(&self) -> Totals {
         Totals::of(self.threads())
+    }
+
+    /// As [`Self::totals`], without the commands, whose histograms take long to sum.
+    pub fn counters(&self) -> Totals {
+        let mut totals = Totals::default();
+        for stats in self.threads() {
+            stats.add_to(&mut totals);
+        }
+        totals
+    }
+
+    /// The counters of each command since CONFIG RESETSTAT, by its dense id.
+    pub fn commands_since_reset(&self) -> Vec<CommandTotals> {
+        let (recent, _) = self.baseline.since(&self.totals(), Default::default());
+        recent.commands
     }
 
     /// Number of changes to keys since the start.

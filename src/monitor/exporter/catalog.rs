@@ -164,10 +164,10 @@ catalog! {
     Always {
         Gauge "larder_database_keys" ["db"]
             "Keys per logical database."
-            |now| now.by_database(|keys| keys.all);
+            |now| now.by_database(|counts| counts.keys);
         Gauge "larder_database_expiring_keys" ["db"]
             "Keys with a TTL per logical database."
-            |now| now.by_database(|keys| keys.with_ttl);
+            |now| now.by_database(|counts| counts.expiring);
         Gauge "larder_memory_used_bytes" []
             "Memory used that counts towards maxmemory."
             |now| now.hub.keyspace.used_bytes();

@@ -11,6 +11,7 @@ use larder_base::lock::Mutex;
 use larder_cluster::health::Health;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_table::Member;
+use larder_command::admin::info::census::{Census, DatabaseCounts};
 use larder_command::core::registry;
 use larder_config::choices::EvictionPolicy;
 use larder_hub::Hub;
@@ -27,7 +28,7 @@ pub(crate) struct Scrape<'a> {
     pub hub: &'a Hub,
     /// By their number, including empty ones, so that an emptied database reports 0 and not its
     /// last number.
-    pub databases: Vec<DatabaseKeys>,
+    pub databases: Vec<DatabaseCounts>,
     pub rules: Vec<RuleUsage>,
     pub evicted: Vec<(EvictionPolicy, u64)>,
     pub expired: u64,
@@ -45,21 +46,17 @@ pub(crate) struct Scrape<'a> {
     pub lease_left: Duration,
 }
 
-/// The keys of one logical database.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct DatabaseKeys {
-    pub all: usize,
-    pub with_ttl: usize,
-}
-
 impl<'a> Scrape<'a> {
     /// Reads the shared numbers. It locks one shard at a time.
     pub(crate) fn new(hub: &'a Hub, evictions: &Mutex<EvictionsByPolicy>) -> Self {
         // A script may hold a shard for long. These come first, so that the other numbers do not
         // age during that wait.
-        let databases = databases(hub);
+        let Census {
+            databases,
+            removals,
+            ..
+        } = Census::of(&hub.keyspace);
         let rules = hub.rules.usage();
-        let removals = hub.keyspace.removals();
         let policy = hub.config.load().maxmemory_policy;
         let evicted = {
             let mut evictions = evictions.lock();
@@ -70,7 +67,7 @@ impl<'a> Scrape<'a> {
         let load = hub.persistence.status().load;
         Self {
             hub,
-            databases,
+            databases: databases[..hub.config.load().databases as usize].to_vec(),
             rules,
             evicted,
             expired: removals.expired,
@@ -91,7 +88,7 @@ impl<'a> Scrape<'a> {
     }
 
     /// A series for each database.
-    pub(crate) fn by_database(&self, read: fn(&DatabaseKeys) -> usize) -> Vec<Series> {
+    pub(crate) fn by_database(&self, read: fn(&DatabaseCounts) -> u64) -> Vec<Series> {
         let databases = self.databases.iter().enumerate();
         databases
             .map(|(number, keys)| Series::new([number], read(keys)))
@@ -181,17 +178,4 @@ impl<'a> Scrape<'a> {
             .map(|path| [path.from.name.as_str(), path.to.name.as_str()])
             .collect()
     }
-}
-
-fn databases(hub: &Hub) -> Vec<DatabaseKeys> {
-    let mut databases = vec![DatabaseKeys::default(); hub.config.load().databases as usize];
-    for shard in 0..hub.keyspace.shards() {
-        for (number, db) in hub.keyspace.lock(shard).dbs() {
-            if let Some(sum) = databases.get_mut(number) {
-                sum.all += db.entries();
-                sum.with_ttl += db.entries_with_ttl();
-            }
-        }
-    }
-    databases
 }

@@ -85,6 +85,14 @@ impl Db {
             && !self.observers.is_paused_entry(&self.table, handle)
     }
 
+    /// The expiration of a random visible entry that has one, if a few draws find such an entry.
+    pub fn random_expires_at_ms(&self, rng: &mut Rng) -> Option<u64> {
+        let handle = (0..DRAWN_MAX)
+            .filter_map(|_| self.draw_volatile(rng))
+            .find(|&handle| !self.observers.is_hidden(self.table.slot(handle)))?;
+        self.table.expires_at_ms(handle)
+    }
+
     /// A random entry with an expiration, whatever that is; `None` if the draws have missed.
     fn draw_volatile(&self, rng: &mut Rng) -> Option<Handle> {
         let volatile = self.expiry.entries();

@@ -158,11 +158,6 @@ impl<'a> KeySampler<'a> {
             .random_handle(rng, |slot| !self.observers.is_hidden(slot))
     }
 
-    /// The expiration of a random entry, roughly uniform over all entries; `None` if it has none.
-    pub fn random_expires_at_ms(self, rng: &mut Rng) -> Option<u64> {
-        self.table.expires_at_ms(self.random_entry(rng)?)
-    }
-
     /// A random key that has not expired, roughly uniform. `None` if the database is empty or only
     /// expired entries were drawn.
     pub fn random_key(self, rng: &mut Rng, now_ms: u64) -> Option<&'a [u8]> {

@@ -11,6 +11,7 @@ use crate::core::registry;
 
 pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
+    let totals = hub.stats.totals();
     for (number, stats) in hub.stats.workers.iter().enumerate() {
         text.field(
             &format!("worker{number}"),
@@ -24,7 +25,7 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             ),
         );
     }
-    text.field("connections_moved", context.totals.connections_moved_out);
+    text.field("connections_moved", totals.connections_moved_out);
 
     let shown = shown_bytes(context.cx.hub, context.cx.session);
     context.cx.data.for_each_shard(|number, shard| {
@@ -56,7 +57,7 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         hub.overviews.reports_made.load(Ordering::Relaxed),
     );
 
-    for (entry, row) in registry::table().all().iter().zip(&context.totals.commands) {
+    for (entry, row) in registry::table().all().iter().zip(&totals.commands) {
         if row.calls > 0 {
             let longest_us = row.longest_ns.div_ceil(1000);
             text.field(&format!("max_command_usec_{}", entry.full_name), longest_us);

@@ -4,28 +4,33 @@
 //! precedes similar names, and no value may contain the name of another field.
 //!
 //! - `sections`: most sections, one function each
+//! - `census`: the numbers that come from the shards
 //! - `persistence`: the sections Persistence and Replication
 //! - `larder`: the load and the memory of workers and shards
 //! - `health`: the health status of this server or its cluster
 //! - `sentinel`: INFO on the Sentinel port
 
+pub mod census;
 mod health;
 mod larder;
 mod persistence;
 mod sections;
 mod sentinel;
 
+use std::cell::OnceCell;
+use std::rc::Rc;
+
+use crate::admin::info::census::Census;
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{LOADING, STALE};
 use crate::core::spec::rules::{GatewayRule, NodeMerge, SentinelRule};
 use crate::core::spec::{CommandGroup, Spec, category};
 use larder_hub::clients::flag;
-use larder_hub::stats::workers::Totals;
+use larder_hub::stats::workers::CommandTotals;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
-use larder_store::memory::stats::RemovalStats;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec::new("info", info)
@@ -163,13 +168,25 @@ const SECTIONS: &[InfoSection] = &[
     },
 ];
 
-/// Data for all sections, collected once per request.
+/// The input of the sections. Tools send INFO all the time, so the costly numbers are collected at
+/// most once, and only for a section that shows them.
 struct InfoContext<'a, 'b> {
     cx: &'a mut Cx<'b>,
-    /// Counters since the start. `since_reset` has those since CONFIG RESETSTAT.
-    totals: Totals,
-    since_reset: Totals,
-    removals: RemovalStats,
+    census: OnceCell<Rc<Census>>,
+    commands: OnceCell<Vec<CommandTotals>>,
+}
+
+impl InfoContext<'_, '_> {
+    fn census(&mut self) -> Rc<Census> {
+        let take = || Rc::new(Census::take(&mut self.cx.data));
+        Rc::clone(self.census.get_or_init(take))
+    }
+
+    /// The counters of each command since CONFIG RESETSTAT.
+    fn commands(&self) -> &[CommandTotals] {
+        self.commands
+            .get_or_init(|| self.cx.hub.stats.commands_since_reset())
+    }
 }
 
 /// The reply: lines of `field:value`.
@@ -185,7 +202,7 @@ impl InfoText {
         let start = self.text.len();
         // Writing to a string cannot fail.
         let _ = std::fmt::Write::write_fmt(&mut self.text, format_args!("{name}:{value}"));
-        if self.text[start..].contains(['\r', '\n']) {
+        if memchr::memchr2(b'\r', b'\n', &self.text.as_bytes()[start..]).is_some() {
             let line = self.text.split_off(start).replace(['\r', '\n'], " ");
             self.text.push_str(&line);
         }
@@ -208,8 +225,7 @@ fn info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         (requested.is_empty() || is("default")).then_some(SectionVisibility::Always)
     };
 
-    let is_sentinel = cx.session.client.has(flag::SENTINEL_PORT);
-    let sections = if is_sentinel {
+    let sections = if cx.session.client.has(flag::SENTINEL_PORT) {
         sentinel::SECTIONS
     } else {
         SECTIONS
@@ -217,21 +233,9 @@ fn info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
     let mut context = InfoContext {
         cx,
-        totals: Totals::default(),
-        since_reset: Totals::default(),
-        removals: RemovalStats::default(),
+        census: OnceCell::new(),
+        commands: OnceCell::new(),
     };
-    // The Sentinel port shows no counters, and its clients must not lock the shards to collect
-    // them.
-    if !is_sentinel {
-        let hub = context.cx.hub;
-        context.totals = hub.stats.totals();
-        (context.since_reset, context.removals) = hub
-            .stats
-            .baseline
-            .since(&context.totals, context.cx.data.removal_stats());
-    }
-
     let mut text = InfoText::default();
     for section in sections {
         if !(most.is_some_and(|most| section.visibility <= most) || is(section.name)) {

@@ -42,10 +42,7 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
     );
     text.field(
         "rdb_changes_since_last_save",
-        context
-            .totals
-            .keys_changed
-            .saturating_sub(save.saved_changes),
+        hub.stats.changes().saturating_sub(save.saved_changes),
     );
 
     text.field("rdb_bgsave_in_progress", u8::from(save.running.is_some()));

@@ -6,7 +6,6 @@ use crate::acl::check::shown_bytes;
 use crate::admin::info::{InfoContext, InfoText};
 use crate::cache::rule_effects;
 use crate::cluster::{owned_slot_count, reachable_member_count};
-use crate::core::context::Cx;
 use crate::core::registry;
 use larder_base::clock::millis;
 use larder_base::os::{OS, OperatingSystem};
@@ -208,22 +207,14 @@ fn script_fields(text: &mut InfoText, hub: &Hub) {
 }
 
 pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
+    let census = context.census();
     let hub = context.cx.hub;
     let keyspace = &hub.keyspace;
     let shown = shown_bytes(hub, context.cx.session);
     let used = shown(keyspace.counted_bytes());
     let resident = OS.resident_bytes();
-
-    let mut overhead = 0u64;
-    let mut entries = 0u64;
-    let mut log = 0u64;
-    context.cx.data.for_each_shard(|_, shard| {
-        log += shard.log_buffer_bytes() as u64;
-        for (_, db) in shard.dbs() {
-            overhead += db.overhead_bytes() as u64;
-            entries += db.entries() as u64;
-        }
-    });
+    let overhead = census.sum(|counts| counts.overhead_bytes);
+    let entries = census.sum(|counts| counts.keys);
 
     let own_buffers: u64 = hub
         .clients
@@ -255,7 +246,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         percent(used.saturating_sub(overhead), used),
     );
 
-    let system = container::memory_bytes().unwrap_or(0);
+    let system = *container::INITIAL_MEMORY_BYTES;
     text.field("total_system_memory", system);
     text.field("total_system_memory_human", human(system));
     script_fields(text, hub);
@@ -279,8 +270,8 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("mem_not_counted_for_evict", buffers);
     text.field("mem_clients_normal", buffers);
     text.field("mem_clients_slaves", 0);
-    text.field("mem_replication_backlog", log);
-    text.field("mem_total_replication_buffers", log);
+    text.field("mem_replication_backlog", census.log_bytes);
+    text.field("mem_total_replication_buffers", census.log_bytes);
     text.field("mem_aof_buffer", 0);
     text.field("mem_allocator", "jemalloc");
     text.field(
@@ -330,7 +321,8 @@ pub(super) fn compression(text: &mut InfoText, context: &mut InfoContext<'_, '_>
 
 pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
-    let recent = &context.since_reset;
+    let removals = context.census().removals;
+    let (recent, removals) = hub.stats.baseline.since(&hub.stats.counters(), removals);
     let rates = hub.stats.rates.per_second();
 
     text.field("total_connections_received", hub.clients.accepted());
@@ -356,11 +348,11 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("sync_partial_ok", 0);
     text.field("sync_partial_err", 0);
 
-    text.field("expired_subkeys", context.removals.expired_fields);
-    text.field("expired_keys", context.removals.expired);
+    text.field("expired_subkeys", removals.expired_fields);
+    text.field("expired_keys", removals.expired);
     text.field("expired_stale_perc", "0.00");
     text.field("expired_time_cap_reached_count", 0);
-    text.field("evicted_keys", context.removals.evicted);
+    text.field("evicted_keys", removals.evicted);
     text.field("evicted_scripts", context.cx.hub.scripting.cache.evicted());
     text.field("evicted_clients", hub.clients.memory.evicted());
 
@@ -429,11 +421,7 @@ pub(super) fn cpu(text: &mut InfoText, _: &mut InfoContext<'_, '_>) {
 }
 
 pub(super) fn commandstats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
-    for (entry, row) in registry::table()
-        .all()
-        .iter()
-        .zip(&context.since_reset.commands)
-    {
+    for (entry, row) in registry::table().all().iter().zip(context.commands()) {
         if !row.is_used() {
             continue;
         }
@@ -464,11 +452,7 @@ pub(super) fn latencystats(text: &mut InfoText, context: &mut InfoContext<'_, '_
         .latency_tracking_info_percentiles
         .clone();
 
-    for (entry, row) in registry::table()
-        .all()
-        .iter()
-        .zip(&context.since_reset.commands)
-    {
+    for (entry, row) in registry::table().all().iter().zip(context.commands()) {
         if row.latency.is_empty() {
             continue;
         }
@@ -544,69 +528,18 @@ pub(super) fn cluster(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     }
 }
 
-/// Entries per shard and database that are sampled for the average TTL.
-const TTL_SAMPLES: usize = 32;
-
-#[derive(Clone, Copy, Default)]
-struct DatabaseCounts {
-    keys: u64,
-    expiring: u64,
-    /// Hashes with a field that expires.
-    with_expiring_fields: u64,
-    /// Sum over the sampled keys that expire, and their number.
-    ttl_sum_ms: u64,
-    sampled: u64,
-}
-
-/// `avg_ttl` is the average of a sample, and 0 if no key in the sample expires.
 pub(super) fn keyspace(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
-    let databases = context.cx.worker.config().databases as usize;
-    let mut counts = vec![DatabaseCounts::default(); databases];
-    let Cx {
-        data,
-        worker,
-        now_ms,
-        ..
-    } = &mut *context.cx;
-    data.for_each_shard(|_, shard| {
-        for (number, db) in shard.dbs() {
-            let Some(counts) = counts.get_mut(number) else {
-                continue;
-            };
-            counts.keys += db.entries() as u64;
-            counts.expiring += db.entries_with_ttl() as u64;
-            counts.with_expiring_fields += db.hashes_with_field_ttl() as u64;
-
-            let samples = if db.entries_with_ttl() > 0 {
-                TTL_SAMPLES
-            } else {
-                0
-            };
-            for expires_at_ms in
-                (0..samples).filter_map(|_| db.sampler().random_expires_at_ms(&mut worker.rng))
-            {
-                counts.ttl_sum_ms += expires_at_ms.saturating_sub(*now_ms);
-                counts.sampled += 1;
-            }
+    let census = context.census();
+    for (number, counts) in census.databases.iter().enumerate() {
+        if counts.keys == 0 {
+            continue;
         }
-    });
-
-    for (number, counts) in counts
-        .iter()
-        .enumerate()
-        .filter(|(_, counts)| counts.keys > 0)
-    {
-        let DatabaseCounts {
-            keys,
-            expiring,
-            with_expiring_fields,
-            ..
-        } = counts;
-        let mean_ms = counts.ttl_sum_ms.checked_div(counts.sampled).unwrap_or(0);
+        let ttl_ms = census.average_ttl_ms(context.cx, number);
         text.field(
             &format!("db{number}"),
             format_args!(
-                "keys={keys},expires={expiring},avg_ttl={mean_ms},subexpiry={with_expiring_fields}"
+                "keys={},expires={},avg_ttl={ttl_ms},subexpiry={}",
+                counts.keys, counts.expiring, counts.with_expiring_fields
             ),
         );
     }
