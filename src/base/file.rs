@@ -134,13 +134,24 @@ pub fn remove(path: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Makes the name of a file survive a power failure.
+/// Makes the name of a file survive a power failure, if the file system can.
 ///
 /// # Errors
 /// Those of the system.
 pub fn sync_directory_of(path: &Path) -> io::Result<()> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+    match File::open(dir.unwrap_or(Path::new(".")))?.sync_all() {
+        // Shared folders of virtual machines and some network mounts cannot sync a directory.
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported
+            ) =>
+        {
+            Ok(())
+        }
+        result => result,
+    }
 }
 
 /// Opens a regular file for reading. A pipe or a device could block the thread, or never end.

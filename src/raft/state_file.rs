@@ -349,7 +349,7 @@ impl StateFile {
             file.write_all(bytes)?;
             file.sync_all()?;
             fs::rename(&self.new_path, &self.path)?;
-            self.dir.sync_all()
+            file::sync_directory_of(&self.path)
         };
         let is_full = |error: &io::Error| {
             matches!(
