@@ -221,7 +221,7 @@ fn write_keys(
         let step = walk
             .step(now.as_millis(), is_wanted, records)
             .map_err(|_| {
-                let reason = "clients flushed or rewrote the keys of a slot while it was saved";
+                let reason = "clients swapped or rewrote the keys of a slot while it was saved";
                 io::Error::new(io::ErrorKind::Interrupted, reason)
             })?;
 

@@ -204,6 +204,9 @@ impl Shard {
         self.needs_report = true;
         self.unreported_dbs |= 1 << (number & self.index_mask);
         self.removals = self.removals + taken.removals;
+        if let Some(open) = taken.observers.open_slot_mut() {
+            open.end_early(&taken.table);
+        }
         if let Some(observers) = taken.observers.take() {
             self.db(number).adopt_observers(observers, Some(&taken), 0);
         }

@@ -145,11 +145,16 @@ fn waits_for_snapshot(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> bool
     else {
         return false;
     };
+    let lock = || hub.keyspace.lock(hub.keyspace.shard_map().shard_of(open));
+    // A write without keys, such as FLUSHDB, may concern any of them.
+    if spec.has(WRITE) && !spec.has_keys() {
+        return lock()
+            .existing_db_mut(db)
+            .is_some_and(|db| db.delays_flush());
+    }
     any_key(hub, db, spec, args, |key| {
         key.slot == open
-            && hub
-                .keyspace
-                .lock(key.shard)
+            && lock()
                 .existing_db_mut(db)
                 .is_some_and(|db| db.delays_write(key))
     })

@@ -43,7 +43,7 @@ pub(crate) struct OpenSlot {
     /// Old states of keys that were written before the walk reached them.
     pub(super) preserved: RecordBuffer,
     pub(super) preserved_max_bytes: usize,
-    /// The database was replaced, or the memory is used up. The snapshot cannot be completed.
+    /// The database was swapped or lost, or the memory is used up. The snapshot fails.
     pub(crate) is_broken: bool,
 }
 
@@ -64,6 +64,15 @@ impl OpenSlot {
     /// Whether the snapshot still needs the present state of the key with this hash.
     pub(super) fn needs(&self, hash: u64) -> bool {
         self.next_hash.is_some_and(|next| hash >= next) && !self.handled.contains(&hash)
+    }
+
+    pub(crate) fn is_in_record(&self) -> bool {
+        self.current.is_some()
+    }
+
+    /// Whether the snapshot will still read entries of the database.
+    pub(crate) fn needs_table(&self) -> bool {
+        self.next_hash.is_some() || self.is_in_record()
     }
 
     pub(super) fn is_current(&self, key: &[u8]) -> bool {

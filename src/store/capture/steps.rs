@@ -37,11 +37,7 @@ impl OpenSlot {
             return;
         }
         if handle.is_some_and(|handle| self.is_current(table.key(handle))) {
-            // The beginning of this record is written already, so its rest must come before all
-            // preserved keys.
-            let mut rest = RecordBuffer::default();
-            while self.continue_record(table, &mut rest) {}
-            self.rest = rest;
+            self.complete_record(table);
         } else if self.needs(hashed.hash) {
             // The bound is checked before the value is added, so one value of any size can be
             // saved.
@@ -59,6 +55,20 @@ impl OpenSlot {
                 next = rdb::encode_step(value, self.dialect, Some(from), &mut self.preserved.tail);
             }
         }
+    }
+
+    /// Encodes the rest of the incomplete record, if there is one. Its beginning is written
+    /// already, so the rest must come before all preserved keys.
+    fn complete_record(&mut self, table: &EntryTable) {
+        let mut rest = std::mem::take(&mut self.rest);
+        while self.continue_record(table, &mut rest) {}
+        self.rest = rest;
+    }
+
+    /// Leaves out the keys that the walk has not reached, because their database is flushed.
+    pub(crate) fn end_early(&mut self, table: &EntryTable) {
+        self.complete_record(table);
+        self.next_hash = None;
     }
 
     /// As [`Self::preserve`], for the removal of a key.

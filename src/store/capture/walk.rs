@@ -28,8 +28,8 @@ pub enum WalkStep {
     Done,
 }
 
-/// The walk cannot be completed: FLUSHDB or SWAPDB replaced the keys of a slot that was saved in
-/// part, or clients wrote them much faster than the snapshot.
+/// The walk cannot be completed: SWAPDB replaced the keys of a slot that was saved in part, or
+/// clients wrote them much faster than the snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalkInterrupted;
 

@@ -116,6 +116,13 @@ impl Db {
         open.delays_write(&self.table, key)
     }
 
+    /// As [`Self::delays_write`], for a write of all keys.
+    pub fn delays_flush(&mut self) -> bool {
+        self.observers
+            .open_slot_mut()
+            .is_some_and(|open| open.is_in_record())
+    }
+
     /// Saves the old state of a key if a snapshot still needs it. Call it before each change of the
     /// key.
     #[inline]

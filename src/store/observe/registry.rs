@@ -300,7 +300,7 @@ impl ObserverRegistry {
         // A snapshot has saved a part of this slot from the replaced database, and cannot complete
         // it from another one.
         if let Some(open) = &mut taken.open_slot {
-            open.is_broken = true;
+            open.is_broken |= open.needs_table();
         }
 
         // The log can express a flush, but not the arrival of another database's keys. In that case
