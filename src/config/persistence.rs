@@ -115,7 +115,7 @@ pub struct SnapshotPaths {
     pub restart: PathBuf,
     /// The RDB file after a restart file has taken its place. No start loads it.
     pub outdated: PathBuf,
-    /// An empty file, made by the single server that may save the others.
+    /// An empty file, made by the single server that may save the restart file.
     pub owner: PathBuf,
 }
 

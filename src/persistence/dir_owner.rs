@@ -1,5 +1,5 @@
-//! Of the single servers that share a snapshot, only the one that has started last may save it. So
-//! after a rolling update, the old server leaves no outdated keys for the next start of the new.
+//! Of the single servers that share a `dir`, only the one that has started last may save the
+//! restart file. So after a rolling update, the old server leaves no outdated keys for a start.
 //!
 //! A start replaces an empty *owner file*, and keeps the new one open. A server may save as long as
 //! the name leads to its file. The file stays after the server's end, because the keys of an
@@ -30,7 +30,7 @@ pub fn take(hub: &Hub) {
     *hub.persistence.owner_file.lock() = file.ok();
 }
 
-/// Makes sure that this server may save. Without an owner file, any may.
+/// Makes sure that this server may save the restart file. Without an owner file, any may.
 ///
 /// # Errors
 /// Another server has taken `dir` since the start of this one.
@@ -48,11 +48,9 @@ pub(crate) fn check(hub: &Hub) -> io::Result<()> {
     if opened.is_some_and(|opened| opened.ino() == named.ino()) {
         return Ok(());
     }
-    Err(io::Error::other(format!(
-        "a later server has taken the directory; give each its own dir, or delete {} if that one \
-         has ended for good",
-        path.display()
-    )))
+    Err(io::Error::other(
+        "a later server has taken the directory; give each its own dir",
+    ))
 }
 
 /// Whether a later server has taken `dir`, and still runs. It holds a lock on its owner file.

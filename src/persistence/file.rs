@@ -26,7 +26,7 @@ const SYNC_BYTES: usize = 16 << 20;
 /// Bytes after which any other save syncs. The last sync shows no progress to those who wait for
 /// the node, so it must not have gigabytes to write.
 const FULL_SPEED_SYNC_BYTES: usize = 512 << 20;
-/// Attempts of a snapshot that FLUSHDB, SWAPDB or the first TTL of a hash field interrupts.
+/// Attempts of a snapshot that SWAPDB or the first TTL of a hash field interrupts.
 const ATTEMPTS: usize = 3;
 /// The kind of error with which `progress` cancels a snapshot. That does not count as an attempt.
 pub(crate) const CANCELLED: io::ErrorKind = io::ErrorKind::ConnectionAborted;
@@ -173,15 +173,20 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
         save.flushes
     };
 
+    // As in Redis, any server may save the RDB file.
+    let check_owner = || match recipient {
+        Recipient::Successor => dir_owner::check(hub),
+        _ => Ok(()),
+    };
     let attempt = || {
-        dir_owner::check(hub)?;
+        check_owner()?;
         // So `dir` never needs room for three snapshots. A file that stays does no other harm.
         let _ = remove(&paths.outdated);
 
         let mut file = ReplacingFile::create(path, options.pace)?;
         let saved = write_snapshot(hub, &mut file, recipient, options)?;
         // Another server may have started in the meantime.
-        file.commit_if(|| dir_owner::check(hub))?;
+        file.commit_if(check_owner)?;
 
         if recipient == Recipient::Successor {
             outdate_rdb_file(&paths)?;

@@ -14,7 +14,7 @@
 //! load       loads a snapshot on all cores
 //!
 //! save       walks the keys into an RDB file or stream, at a bounded rate
-//! dir_owner  tells which of several servers may save in `dir`
+//! dir_owner  tells which of several servers may save the restart file
 //! ```
 #![warn(unreachable_pub)]
 

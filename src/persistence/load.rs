@@ -1,20 +1,18 @@
 //! Loads a snapshot on as many threads as there are workers. Clients are served during that time.
 //!
 //! Larder's own files are verified section by section. Those of other programs have one checksum,
-//! so they are read twice: no key of a damaged one can be trusted. A load never fails. Its summary
-//! names all keys that it left out.
+//! so no key of a damaged one can be trusted. A load never fails. Its summary names all keys that
+//! it left out.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read};
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use crate::save::{JOURNAL_FIELD, KEYS_FIELD, NODE_FIELD, RESTART_HEAD_SECTIONS, TIME_FIELD};
 use larder_base::clock::UnixTime;
-use larder_base::crc64::continue_crc64;
 use larder_base::format::UnknownLevel;
 use larder_base::lock::Mutex;
 use larder_base::slot::{SLOT_COUNT, Slot};
@@ -24,8 +22,9 @@ use larder_command::import_client::ImportClient;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::LoadStatus;
 use larder_hub::memory::allocator;
+use larder_rdb::file::{FileBatch, FileBatches, FileRange};
 use larder_rdb::item::{Format, FormatError, HEADER_BYTES, Item, KeyRecord};
-use larder_rdb::reader::{Batch, BatchReader, ReadError};
+use larder_rdb::reader::ReadError;
 use larder_rdb::restart::compressed_value;
 use larder_rdb::section::{self, Section, SectionReader, Trailer};
 use larder_rdb::skipped::SkippedKeys;
@@ -34,11 +33,11 @@ use larder_store::capture::load::{LOADED_PER_STEP, LoadedKey};
 use larder_store::compression::exchange::{DICTIONARY_FIELD, Dictionaries};
 use larder_store::db::put::NewValue;
 use larder_store::transfer::journal::Journal;
-use larder_store::value::Thresholds;
-use larder_store::value::rdb::{self, RdbReader, kind};
+use larder_store::value::rdb::{self, RdbReader, kind, opcode};
+use larder_store::value::{Thresholds, Value};
 
-/// Longest item with a small `maxmemory`. Otherwise the limit is `maxmemory`.
-const ITEM_MAX_BYTES_MIN: usize = 64 << 20;
+/// The end of a file from a Redis with `rdbchecksum no`. Zeros alone are what damage leaves, too.
+const END_WITHOUT_CHECKSUM: &[u8] = &[opcode::END, 0, 0, 0, 0, 0, 0, 0, 0];
 /// Bytes of keys after which they are stored, so that eviction keeps up.
 const STEP_BYTES: usize = 128 * 1024;
 /// A smaller change of the wall clock is no step.
@@ -53,7 +52,7 @@ pub(crate) struct Loaded {
     pub node: Option<SavedNode>,
     pub skipped: SkippedKeys,
     /// The reason why the file was not read to its end.
-    pub error: Option<String>,
+    pub error: Option<ReadError>,
     /// The file is older than the last writes of its cluster, as far as this node can tell. No key
     /// was loaded.
     pub is_outdated: bool,
@@ -68,26 +67,14 @@ pub(crate) struct Loaded {
 }
 
 /// The parts of a file, in order.
-#[expect(clippy::large_enum_variant, reason = "a load has only one")]
 enum Parts<'a> {
-    Own(SectionReader<FileReader<'a>>),
-    Other(BatchReader<FileReader<'a>>),
+    Own(SectionReader<'a>),
+    Other(FileBatches<'a>),
 }
 
-enum Part {
-    Section(Section),
-    Batch(Batch),
-}
-
-/// Reads a file from its start, whatever its own position is.
-struct FileReader<'a>(&'a File, u64);
-
-impl Read for FileReader<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.0.read_at(buffer, self.1)?;
-        self.1 += read as u64;
-        Ok(read)
-    }
+enum Part<'a> {
+    Section(Section<'a>),
+    Batch(FileBatch<'a>),
 }
 
 /// State that the threads share.
@@ -117,15 +104,11 @@ struct LoadOrder {
 pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, is_restart_file: bool) -> Loaded {
     let clock_offset_ms = wall_offset_ms(hub);
     let config = hub.config.load();
-    let item_max_bytes = match hub.keyspace.limit_bytes() as usize {
-        0 => usize::MAX,
-        limit => limit.max(ITEM_MAX_BYTES_MIN),
-    };
-    let parts = match open(file, bytes, item_max_bytes) {
+    let parts = match open(file, bytes) {
         Ok(parts) => parts,
         Err(error) => {
             return Loaded {
-                error: Some(error.to_string()),
+                error: Some(error),
                 ..Loaded::default()
             };
         }
@@ -245,14 +228,19 @@ pub(crate) fn saved_node(hub: &Hub, file: &File, bytes: u64) -> Option<SavedNode
 /// The names and values of the auxiliary fields at the start of one of Larder's files. There are
 /// none if that is damaged.
 fn read_head(file: &File, bytes: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let Ok(Parts::Own(mut sections)) = open(file, bytes, ITEM_MAX_BYTES_MIN) else {
+    let Ok(Parts::Own(mut sections)) = open(file, bytes) else {
         return Vec::new();
     };
-    let intact = (0..RESTART_HEAD_SECTIONS).find_map(|_| sections.next_section().ok()??.verify());
+    let mut intact =
+        (0..RESTART_HEAD_SECTIONS).find_map(|_| sections.next_section().ok()??.verify().ok()?);
     let mut fields = Vec::new();
-    for item in intact.iter().flat_map(|(_, batch)| batch.items()) {
-        if let Ok((_, Item::Aux(name, value))) = item {
-            fields.push((name.into_owned(), value.into_owned()));
+    while let Some(batches) = &mut intact
+        && let Ok(Some(batch)) = batches.next_batch()
+    {
+        for item in batch.items() {
+            if let Ok((_, Item::Aux(name, value))) = item {
+                fields.push((name.into_owned(), value.into_owned()));
+            }
         }
     }
     fields
@@ -268,56 +256,43 @@ fn parse_number(digits: &[u8]) -> Option<u64> {
     str::from_utf8(digits).ok()?.parse().ok()
 }
 
-fn open(file: &File, bytes: u64, item_max_bytes: usize) -> Result<Parts<'_>, ReadError> {
-    let read = |from: u64, length: usize| {
-        let mut part = Vec::new();
-        FileReader(file, from)
-            .take((length as u64).min(bytes - from))
-            .read_to_end(&mut part)
-            .map(|_| part)
+fn open(file: &File, bytes: u64) -> Result<Parts<'_>, ReadError> {
+    let from = |start| FileRange {
+        file,
+        start,
+        end: bytes,
     };
-    let start = read(0, section::START_BYTES)?;
-    let end = read(
-        bytes.saturating_sub(section::END_BYTES as u64),
-        section::END_BYTES,
-    )?;
+    let start = from(0).first(section::START_BYTES)?;
+    let end = from(bytes.saturating_sub(section::END_BYTES as u64)).first(section::END_BYTES)?;
     let ids = [section::id_at_start(&start), section::id_at_end(&end)];
     if ids[0].is_none() {
         // The last value of another program's file may look like a trailer, so this check comes
         // first.
-        match verify_whole(file, bytes, &start, &end) {
-            Ok(()) => {
-                return BatchReader::open(FileReader(file, 0), item_max_bytes).map(Parts::Other);
+        match verify_whole(from(0), &start, &end) {
+            Ok(format) => {
+                return Ok(Parts::Other(FileBatches::new(
+                    from(HEADER_BYTES as u64),
+                    format,
+                )));
             }
             Err(error) if ids[1].is_none() => return Err(error),
             Err(_) => {}
         }
     }
-    Ok(Parts::Own(SectionReader::new(
-        FileReader(file, 0),
-        ids,
-        item_max_bytes,
-    )))
+    Ok(Parts::Own(SectionReader { rest: from(0), ids }))
 }
 
-/// Verifies the checksum of a file with this start and end.
-fn verify_whole(file: &File, bytes: u64, start: &[u8], end: &[u8]) -> Result<(), ReadError> {
+/// Verifies a file with this start and end, as far as its format allows.
+fn verify_whole(file: FileRange<'_>, start: &[u8], end: &[u8]) -> Result<Format, ReadError> {
     let format = Format::parse(start.get(..HEADER_BYTES).unwrap_or_default())?;
-    let stored = end.last_chunk().map(|stored| u64::from_le_bytes(*stored));
-    let Some(stored) = stored.filter(|stored| format.has_checksum && *stored != 0) else {
-        return Ok(());
-    };
-    let mut reader = FileReader(file, 0).take(bytes - size_of::<u64>() as u64);
-    let mut buffer = vec![0; STEP_BYTES];
-    let mut sum = 0;
-    while let read @ 1.. = reader.read(&mut buffer)? {
-        sum = continue_crc64(sum, &buffer[..read]);
+    if !format.has_checksum && !end.ends_with(&[opcode::END]) {
+        return Err(FormatError::Truncated.into());
     }
-    if sum == stored {
-        Ok(())
-    } else {
-        Err(FormatError::Checksum.into())
+    // The checksum of any bytes that end with their own checksum is 0.
+    if format.has_checksum && !end.ends_with(END_WITHOUT_CHECKSUM) && file.checksum(0)? != 0 {
+        return Err(FormatError::Checksum.into());
     }
+    Ok(format)
 }
 
 fn load_functions(hub: &Arc<Hub>, mut loaded: Loaded) -> Loaded {
@@ -337,26 +312,43 @@ fn load_functions(hub: &Arc<Hub>, mut loaded: Loaded) -> Loaded {
     loaded
 }
 
-impl Loader<'_> {
+impl<'a> Loader<'a> {
     /// Loads the next part. Returns false at the end.
     fn load_next(&self) -> bool {
         let Some((number, part)) = self.next_part() else {
             return false;
         };
-        let (trailer, batch) = match part {
-            Part::Section(section) => section.verify().unzip(),
-            Part::Batch(batch) => (None, Some(batch)),
-        };
-        let counts = batch
-            .map(|batch| self.load_batch(&batch))
-            .unwrap_or_default();
+        let mut counts = LoadStatus::default();
+        let trailer = self.load_part(part, &mut counts).unwrap_or_else(|error| {
+            self.loaded.lock().error = Some(error);
+            None
+        });
         let delay_us = self.hub.config.load().debug_load_delay;
         thread::sleep(Duration::from_micros(delay_us * counts.keys));
         self.record(number, trailer, counts);
         true
     }
 
-    fn next_part(&self) -> Option<(u64, Part)> {
+    /// Returns the trailer of an intact section.
+    fn load_part(
+        &self,
+        part: Part<'_>,
+        counts: &mut LoadStatus,
+    ) -> Result<Option<Trailer>, ReadError> {
+        let section = match part {
+            Part::Section(section) => section,
+            Part::Batch(batch) => return self.load_batch(&batch, counts).map(|()| None),
+        };
+        let Some(mut batches) = section.verify()? else {
+            return Ok(None);
+        };
+        while let Some(batch) = batches.next_batch()? {
+            self.load_batch(&batch, counts)?;
+        }
+        Ok(Some(section.trailer))
+    }
+
+    fn next_part(&self) -> Option<(u64, Part<'a>)> {
         let mut guard = self.parts.lock();
         let (parts, taken) = guard.as_mut()?;
         let (next, position) = match parts {
@@ -364,11 +356,11 @@ impl Loader<'_> {
                 own.next_section()
                     .map(|next| next.map(Part::Section))
                     .map_err(ReadError::Io),
-                own.position(),
+                own.rest.start,
             ),
             Parts::Other(other) => (
                 other.next_batch().map(|next| next.map(Part::Batch)),
-                other.position(),
+                other.rest.start,
             ),
         };
         self.hub.persistence.status().load.loaded_bytes = position;
@@ -376,17 +368,16 @@ impl Loader<'_> {
         match next {
             Ok(Some(part)) => return Some((*taken - 1, part)),
             Ok(None) => {}
-            Err(error) => self.loaded.lock().error = Some(error.to_string()),
+            Err(error) => self.loaded.lock().error = Some(error),
         }
         *guard = None;
         None
     }
 
-    /// Returns the numbers of loaded and expired keys.
-    fn load_batch(&self, batch: &Batch) -> LoadStatus {
+    /// Adds the numbers of loaded and expired keys to `counts`.
+    fn load_batch(&self, batch: &FileBatch<'_>, counts: &mut LoadStatus) -> Result<(), ReadError> {
         let keyspace = &self.hub.keyspace;
         let now_ms = self.hub.clock.wall_ms();
-        let mut counts = LoadStatus::default();
         let skip = |reason: &str, keys: u64| self.loaded.lock().skipped.add(reason, keys);
 
         let mut shards: Vec<(Vec<LoadedKey<'_>>, usize)> =
@@ -395,19 +386,17 @@ impl Loader<'_> {
             let count = keys.len() as u64;
             let refused = keyspace.load_keys(shard, keys, now_ms) as u64;
             counts.keys += count - refused;
-            skip("no room within maxmemory", refused);
+            skip("their shard is full", refused);
         };
 
         for item in batch.items() {
-            match item {
-                Ok((db, Item::Key(_))) if db >= self.databases => {
-                    skip(&format!("database {db}"), 1)
-                }
-                Ok((_, Item::Key(key))) if key.meta.has_expired(now_ms) => {
+            match item? {
+                (db, Item::Key(_)) if db >= self.databases => skip(&format!("database {db}"), 1),
+                (_, Item::Key(key)) if key.meta.has_expired(now_ms) => {
                     counts.expired_keys += 1;
                 }
-                Ok((db, Item::Key(key))) => {
-                    let key = match self.decode(db as usize, key) {
+                (db, Item::Key(key)) => {
+                    let key = match self.decode(db as usize, key, batch.long_value) {
                         Ok(key) => key,
                         Err(reason) => {
                             skip(reason, 1);
@@ -425,21 +414,21 @@ impl Loader<'_> {
                         *bytes = 0;
                     }
                 }
-                Ok((_, Item::Unsupported(name))) => skip(&format!("type {name}"), 1),
-                Ok((_, Item::Function(source))) => {
+                (_, Item::Unsupported(name)) => skip(&format!("type {name}"), 1),
+                (_, Item::Function(source)) => {
                     self.loaded.lock().functions.push(source.into_owned())
                 }
-                Ok((_, Item::Aux(name, value))) if *name == *KEYS_FIELD.as_bytes() => {
+                (_, Item::Aux(name, value)) if *name == *KEYS_FIELD.as_bytes() => {
                     // The number at the start of the file is only an upper bound, and the parts end
                     // in any order. So the least one counts.
                     let keys = parse_number(&value);
                     let saved_keys = &mut self.loaded.lock().saved_keys;
                     *saved_keys = saved_keys.iter().copied().chain(keys).min();
                 }
-                Ok((_, Item::Aux(name, value))) if *name == *TIME_FIELD.as_bytes() => {
+                (_, Item::Aux(name, value)) if *name == *TIME_FIELD.as_bytes() => {
                     self.loaded.lock().saved_seconds = parse_number(&value);
                 }
-                Ok((_, Item::Aux(name, value))) if *name == *JOURNAL_FIELD.as_bytes() => {
+                (_, Item::Aux(name, value)) if *name == *JOURNAL_FIELD.as_bytes() => {
                     // A slot without its journal is copied anew.
                     if let Ok((number, journal)) = postcard::from_bytes(&value)
                         && let Some(slot) = Slot::new(number)
@@ -447,8 +436,7 @@ impl Loader<'_> {
                         self.loaded.lock().journals.push((slot, journal));
                     }
                 }
-                Ok(_) => {}
-                Err(error) => self.loaded.lock().error = Some(error.to_string()),
+                _ => {}
             }
         }
 
@@ -459,21 +447,33 @@ impl Loader<'_> {
         for (shard, (keys, _)) in remaining {
             store(shard, keys);
         }
-        counts
+        Ok(())
     }
 
     /// The error is the reason why the key is skipped.
-    fn decode<'k>(&'k self, db: usize, key: KeyRecord<'k>) -> Result<LoadedKey<'k>, &'static str> {
+    fn decode<'k>(
+        &'k self,
+        db: usize,
+        key: KeyRecord<'k>,
+        long_value: Option<FileRange<'_>>,
+    ) -> Result<LoadedKey<'k>, &'static str> {
         let invalid = |_| "invalid value";
-        let value = match key.kind {
-            kind::COMPRESSED => NewValue::Compressed(
+        let decode = |body: RdbReader<'_>| {
+            rdb::decode_body(key.kind, body, &self.thresholds).map_err(invalid)
+        };
+        let mut body = RdbReader::new(key.body);
+        let value = match (key.kind, long_value) {
+            (_, Some(value)) => NewValue::Decoded(value.with_reader(decode)?),
+            (kind::COMPRESSED, _) => NewValue::Compressed(
                 compressed_value(&key, &self.dictionaries)
                     .ok_or("compressed without their dictionary")?,
             ),
-            kind::STRING => NewValue::String(RdbReader::new(key.body).string().map_err(invalid)?),
-            kind => NewValue::Decoded(
-                rdb::decode_body(kind, key.body, &self.thresholds).map_err(invalid)?,
-            ),
+            // Even a short body may expand to a string that is too long for a second copy.
+            (kind::STRING, _) => match body.string().map_err(invalid)? {
+                Cow::Owned(expanded) => NewValue::Decoded(Value::Str(expanded.into())),
+                borrowed => NewValue::String(borrowed),
+            },
+            _ => NewValue::Decoded(decode(body)?),
         };
         Ok(LoadedKey {
             db,

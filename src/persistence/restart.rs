@@ -13,18 +13,21 @@ use std::sync::Arc;
 use anyhow::{anyhow, bail};
 use tracing::{info, warn};
 
+use crate::dir_owner;
 use crate::file::{self, ReplacingFile};
 use crate::jobs::JobRunner;
 use crate::load::{self, Loaded};
 use crate::save::{Recipient, SaveOptions};
-use crate::stop;
 use larder_base::file::{create, create_directory, open, remove, with_suffix};
 use larder_base::text::{counted, duration, human_memory};
 use larder_cluster::saved_node::SavedNode;
 use larder_cluster::slot_set::SlotSet;
 use larder_config::Config;
+use larder_config::redis::Dialect;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{Restriction, SavePace};
+use larder_rdb::item::FormatError;
+use larder_rdb::reader::ReadError;
 
 /// A snapshot to be loaded.
 pub struct Snapshot {
@@ -115,7 +118,8 @@ fn keep_original(path: &Path, opened: Option<&File>) -> io::Result<PathBuf> {
 /// Opens the snapshot in `dir`. Commands get LOADING from now on.
 ///
 /// # Errors
-/// No snapshot could be saved in `dir`, or an RDB file that cannot be opened hides a restart file.
+/// No snapshot could be saved in `dir`, or an RDB file that cannot be opened is required or hides a
+/// restart file.
 pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapshot>> {
     if config.dir.is_empty() && !config.save.0.is_empty() {
         warn!("save is ignored, because there is no directory for snapshots; set --dir");
@@ -155,6 +159,12 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
             if let Some(restart) = replaced {
                 return Err(conflict(&path, &restart, &problem));
             }
+            if path == paths.rdb && requires_rdb_file(hub) {
+                bail!(
+                    "{}: {problem}; let this user read it, or move it away to start empty",
+                    path.display()
+                );
+            }
             LoadedFile { path }.keep(&format!("{problem}; starting without its keys"));
             hub.retire_restart_file();
             return Ok(None);
@@ -171,6 +181,11 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
         path,
         replaced,
     }))
+}
+
+/// Whether the start fails if it cannot load all of an intact RDB file, as that of Redis does.
+fn requires_rdb_file(hub: &Hub) -> bool {
+    hub.config.dialect() == Dialect::Redis && !hub.config.load().is_clustered()
 }
 
 /// The error of a start that cannot load all of the RDB file, while there is a restart file, too.
@@ -210,7 +225,7 @@ fn check_writable(path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// A node has saved it at a format level that this release does not read, or an RDB file that is
-/// not loaded in full hides a restart file.
+/// not loaded in full is required or hides a restart file.
 pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option<RestoredNode>> {
     let Some(Snapshot {
         file,
@@ -266,6 +281,11 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
             counted(keys.saturating_sub(read_keys), "key")
         )
     });
+    let is_intact = status.damaged_sections == 0
+        && matches!(
+            error,
+            None | Some(ReadError::Format(FormatError::UnknownType(_)))
+        );
     let problems = [
         is_outdated.then(|| outdated.to_owned()),
         error.map(|reason| format!("cannot read all of it: {reason}")),
@@ -285,6 +305,11 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
         Some(restart) if problem.is_empty() => remove_replaced(&loaded.path, &restart),
         Some(restart) => return Err(conflict(&loaded.path, &restart, &problem)),
         None if problem.is_empty() => {}
+        None if is_intact && !is_restart_file && requires_rdb_file(hub) => bail!(
+            "{}: {problem}; in Redis, delete or convert what Larder cannot load and save again, \
+             or move the file away to start empty",
+            loaded.path.display()
+        ),
         None => keep(&loaded.path, Some(&file), &problem),
     }
 
@@ -335,8 +360,10 @@ pub fn end(
         } else {
             Recipient::Successor
         };
+        let is_forced = || hub.persistence.status().is_forced;
+        let is_replaced = || recipient == Recipient::Successor && dir_owner::has_successor(hub);
         match file::save(hub, recipient, options) {
-            Err(reason) if stop::may_end_unsaved(hub) => {
+            Err(reason) if is_forced() || is_replaced() => {
                 warn!("{reason:#}; exiting without it");
                 Ok(())
             }

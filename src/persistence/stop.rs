@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use tracing::{error, info};
 
-use crate::dir_owner;
 use crate::file::{self, CANCELLED};
 use crate::save::{Recipient, SaveOptions};
 use larder_hub::Hub;
-use larder_hub::mailboxes::persistence::{Ending, Restriction, SavePace};
+use larder_hub::mailboxes::persistence::{Restriction, SavePace};
 
 /// Pause between two looks at the workers that still run requests from before the pause.
 const TURN_CHECK: Duration = Duration::from_millis(1);
@@ -68,7 +67,8 @@ pub(crate) fn save_first(hub: &Hub) {
 
     // A replica that is half loaded has no keys to lose.
     let is_loading = hub.persistence.has(Restriction::Loading);
-    hub.end_final_save(saved.is_ok() || is_loading || may_end_unsaved(hub));
+    let is_forced = hub.persistence.status().is_forced;
+    hub.end_final_save(saved.is_ok() || is_loading || is_forced);
 }
 
 /// Waits until each worker has ended its present turn, whose writes may have passed the pause.
@@ -81,12 +81,4 @@ fn wait_for_running_requests(hub: &Hub) {
             thread::sleep(TURN_CHECK);
         }
     }
-}
-
-/// Whether a shutdown succeeds although its snapshot has failed: it is forced, or a successor runs
-/// in `dir` and no client has asked for the snapshot.
-pub(crate) fn may_end_unsaved(hub: &Hub) -> bool {
-    let is_forced = hub.persistence.status().is_forced;
-    let ending = hub.persistence.status().ending;
-    is_forced || ending != Ending::Save && dir_owner::has_successor(hub)
 }

@@ -138,10 +138,38 @@ impl From<MalformedValue> for FormatError {
 /// [`FormatError::Truncated`] if more bytes may complete the item.
 pub fn parse(bytes: &[u8], format: Format) -> Result<(Item<'_>, usize), FormatError> {
     let mut reader = RdbReader::new(bytes);
-    match read_item(&mut reader, format) {
-        Ok(item) => Ok((item, bytes.len() - reader.rest().len())),
-        Err(_) if reader.is_truncated() => Err(FormatError::Truncated),
-        Err(error) => Err(error),
+    let mut item = read_head(&mut reader, format)?;
+    if let Item::Key(key) = &mut item {
+        let body = reader.rest();
+        match skip_value(&mut reader, key.kind)? {
+            Some(type_name) => item = Item::Unsupported(type_name),
+            None => key.body = &body[..body.len() - reader.left()],
+        }
+    }
+    Ok((item, bytes.len() - reader.left()))
+}
+
+/// Reads an item, but not the value of a key, whose `body` stays empty.
+pub(super) fn read_head<'a>(
+    reader: &mut RdbReader<'a>,
+    format: Format,
+) -> Result<Item<'a>, FormatError> {
+    read_item(reader, format).map_err(|error| cause(reader, error))
+}
+
+/// Skips the value of a key. Returns the name of its type if Larder lacks that type.
+pub(super) fn skip_value(
+    reader: &mut RdbReader<'_>,
+    kind: u8,
+) -> Result<Option<String>, FormatError> {
+    skip::value(reader, kind).map_err(|error| cause(reader, error.into()))
+}
+
+fn cause(reader: &RdbReader<'_>, error: FormatError) -> FormatError {
+    if reader.is_truncated() {
+        FormatError::Truncated
+    } else {
+        error
     }
 }
 
@@ -176,7 +204,15 @@ fn read_item<'a>(reader: &mut RdbReader<'a>, format: Format) -> Result<Item<'a>,
             opcode::SLOT_INFO => return Ok(skip::numbers(reader, 3).map(|()| Item::Ignored)?),
             opcode::MODULE_AUX => return Ok(skip::module_value(reader).map(|_| Item::Ignored)?),
             opcode::END => return Ok(Item::End),
-            kind => return read_key(reader, kind, meta, format),
+            kind if skip::is_known(kind, format.vendor) => {
+                return Ok(Item::Key(KeyRecord {
+                    meta,
+                    name: reader.string()?,
+                    kind,
+                    body: &[],
+                }));
+            }
+            kind => return Err(FormatError::UnknownType(kind)),
         }
     }
 }
@@ -189,26 +225,4 @@ pub(super) fn read_attributes<'a>(
         return Err(MalformedValue);
     };
     Attributes::parse(bytes).ok_or(MalformedValue)
-}
-
-fn read_key<'a>(
-    reader: &mut RdbReader<'a>,
-    kind: u8,
-    meta: KeyMeta<'a>,
-    format: Format,
-) -> Result<Item<'a>, FormatError> {
-    if !skip::is_known(kind, format.vendor) {
-        return Err(FormatError::UnknownType(kind));
-    }
-    let name = reader.string()?;
-    let body = reader.rest();
-    Ok(match skip::value(reader, kind)? {
-        Some(type_name) => Item::Unsupported(type_name),
-        None => Item::Key(KeyRecord {
-            meta,
-            name,
-            kind,
-            body: &body[..body.len() - reader.rest().len()],
-        }),
-    })
 }

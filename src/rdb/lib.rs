@@ -10,6 +10,7 @@
 //! skip           finds the end of a value without decoding it
 //! skipped        counts the keys that a reader leaves out
 //! reader         the items of a stream of bytes, and its checksum
+//! file           the items of a file, whose long values are not held
 //! version        the RDB versions that Larder writes
 //! writer         writes a file in sections with checksums
 //! section        finds and verifies these sections
@@ -21,6 +22,7 @@
 #![warn(unreachable_pub)]
 
 pub mod expansion;
+pub mod file;
 pub mod function_dump;
 pub mod item;
 pub mod reader;

@@ -1,4 +1,4 @@
-//! Reads an RDB file from its start to its end, in batches of whole items. It holds one batch, or
+//! Reads an RDB stream from its start to its end, in batches of whole items. It holds one batch, or
 //! one item that is larger, and verifies the checksum at the end.
 
 use std::io::{self, Read};
@@ -16,13 +16,7 @@ pub enum ReadError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Format(FormatError),
-}
-
-impl From<FormatError> for ReadError {
-    fn from(error: FormatError) -> Self {
-        Self::Format(error)
-    }
+    Format(#[from] FormatError),
 }
 
 /// Consecutive items of a file.
@@ -48,6 +42,21 @@ impl Batch {
             Some(parsed.map(|(item, _)| (db, item)))
         })
     }
+}
+
+/// The length of the complete items at the start of `bytes`, without the end of the file. `db`
+/// follows their selections.
+pub(super) fn whole_items(bytes: &[u8], format: Format, db: &mut u64) -> usize {
+    let mut length = 0;
+    while let Ok((item, item_bytes)) = item::parse(&bytes[length..], format) {
+        match item {
+            Item::End => break,
+            Item::SelectDb(selected) => *db = selected,
+            _ => {}
+        }
+        length += item_bytes;
+    }
+    length
 }
 
 /// Reads the batches of one file.
@@ -114,28 +123,22 @@ impl<R: Read> BatchReader<R> {
     /// returned.
     pub fn next_batch(&mut self) -> Result<Option<Batch>, ReadError> {
         let db = self.db;
-        let mut length = 0;
         while !self.has_ended {
-            match item::parse(&self.unread[length..], self.format) {
-                Ok((Item::End, _)) if length == 0 => self.finish()?,
-                Ok((Item::End, _)) | Err(_) if length > 0 => break,
-                Ok((item, item_bytes)) => {
-                    length += item_bytes;
-                    self.db = if let Item::SelectDb(selected) = item {
-                        selected
-                    } else {
-                        self.db
-                    };
-                }
+            if let length @ 1.. = whole_items(&self.unread, self.format, &mut self.db) {
+                let bytes = self.take(length);
+                return Ok(Some(Batch {
+                    format: self.format,
+                    db,
+                    bytes,
+                }));
+            }
+            match item::parse(&self.unread, self.format) {
+                Ok(_) => self.finish()?,
                 Err(FormatError::Truncated) => self.read_more()?,
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok((length > 0).then(|| Batch {
-            format: self.format,
-            db,
-            bytes: self.take(length),
-        }))
+        Ok(None)
     }
 
     fn take(&mut self, length: usize) -> Vec<u8> {

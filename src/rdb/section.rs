@@ -13,13 +13,12 @@
 //!     16  the file's checksum up to these digits
 //! ```
 
-use std::io::{self, Read};
+use std::io;
 
-use memchr::memmem::Finder;
+use memchr::memmem::find_iter;
 
+use crate::file::{FileBatches, FileRange, READ_BYTES};
 use crate::item::{Format, HEADER_BYTES};
-use crate::reader::Batch;
-use larder_base::crc64::continue_crc64;
 
 /// Name of the first field of a file.
 pub(super) const FILE_FIELD: &str = "larder-file";
@@ -35,8 +34,6 @@ pub const START_BYTES: usize = HEADER_BYTES + FILE_PREFIX.len() + ID_DIGITS;
 /// Bytes at the end of a file that [`id_at_end`] needs: the last trailer, the end mark and the
 /// checksum.
 pub const END_BYTES: usize = TRAILER_BYTES + 9;
-/// Bytes of one read.
-const READ_BYTES: u64 = 256 * 1024;
 
 /// The numbers of a trailer, without the last checksum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -91,108 +88,78 @@ pub fn id_at_end(end: &[u8]) -> Option<u64> {
     Trailer::decode(end).map(|trailer| trailer.file_id)
 }
 
-/// A section with its trailer, not yet verified.
-#[derive(Debug)]
-pub struct Section {
-    trailer: Trailer,
-    bytes: Vec<u8>,
+/// A section that is not yet verified.
+pub struct Section<'a> {
+    pub trailer: Trailer,
+    /// Its bytes and those of the trailer, up to the last checksum.
+    summed: FileRange<'a>,
+    checksum: u64,
 }
 
-impl Section {
-    /// The trailer and the items; `None` if the checksum is wrong.
-    pub fn verify(self) -> Option<(Trailer, Batch)> {
-        let Self { trailer, mut bytes } = self;
-        let (summed, sum) = bytes.split_at(bytes.len() - CHECKSUM_DIGITS);
-        if hexadecimal(sum)? != continue_crc64(trailer.checksum_before, summed) {
-            return None;
-        }
-        bytes.truncate(bytes.len() - TRAILER_BYTES);
-        if trailer.number == 0 {
-            bytes.drain(..HEADER_BYTES.min(bytes.len()));
-        }
-        Some((
-            trailer,
-            Batch {
-                format: Format::OWN,
-                db: 0,
-                bytes,
-            },
-        ))
+impl<'a> Section<'a> {
+    /// The items; `None` if the checksum is wrong.
+    ///
+    /// # Errors
+    /// Those of the file.
+    pub fn verify(&self) -> io::Result<Option<FileBatches<'a>>> {
+        let items = FileRange {
+            start: self.summed.start.max(HEADER_BYTES as u64),
+            end: self.summed.start + self.trailer.length,
+            ..self.summed
+        };
+        let is_intact = self.summed.checksum(self.trailer.checksum_before)? == self.checksum;
+        Ok(is_intact.then(|| FileBatches::new(items, Format::OWN)))
     }
 }
 
-/// Splits a file into its sections. It leaves out those with a damaged trailer.
-pub struct SectionReader<R> {
-    source: R,
+/// Finds the sections of a file. It leaves out those with a damaged trailer.
+pub struct SectionReader<'a> {
+    pub rest: FileRange<'a>,
     /// The IDs at the start and the end of the file. One of them may be damaged.
-    ids: [Option<u64>; 2],
-    finder: Finder<'static>,
-    unread: Vec<u8>,
-    section_max_bytes: usize,
-    position: u64,
+    pub ids: [Option<u64>; 2],
 }
 
-impl<R: Read> SectionReader<R> {
-    /// Reads from the start of a file. Sections of more than `section_max_bytes` are left out.
-    pub fn new(source: R, ids: [Option<u64>; 2], section_max_bytes: usize) -> Self {
-        Self {
-            source,
-            ids,
-            finder: Finder::new(TRAILER_PREFIX),
-            unread: Vec::new(),
-            section_max_bytes,
-            position: 0,
-        }
-    }
-
-    /// Number of bytes that were read.
-    pub fn position(&self) -> u64 {
-        self.position
-    }
-
+impl<'a> SectionReader<'a> {
     /// The next section; `None` at the end of the file.
     ///
     /// # Errors
-    /// Those of the source.
-    pub fn next_section(&mut self) -> io::Result<Option<Section>> {
-        let mut searched = 0;
+    /// Those of the file.
+    pub fn next_section(&mut self) -> io::Result<Option<Section<'a>>> {
+        let earliest = self.rest.start;
         loop {
-            let found = self
-                .finder
-                .find(&self.unread[searched..])
-                .map(|at| searched + at);
-            if let Some(at) = found.filter(|at| at + TRAILER_BYTES <= self.unread.len()) {
-                match self.split_at_trailer(at) {
-                    Some(section) => return Ok(Some(section)),
-                    None => searched = at + 1,
-                }
-                continue;
-            }
-            searched = searched.max(self.unread.len().saturating_sub(TRAILER_BYTES));
-            if searched > self.section_max_bytes {
-                self.unread = self.unread.split_off(std::mem::take(&mut searched));
-            }
-            let read = self
-                .source
-                .by_ref()
-                .take(READ_BYTES)
-                .read_to_end(&mut self.unread)?;
-            self.position += read as u64;
-            if read == 0 {
+            let window = self.rest.first(READ_BYTES)?;
+            if window.len() < TRAILER_BYTES {
                 return Ok(None);
             }
+            for at in find_iter(&window, TRAILER_PREFIX) {
+                let section = self.section_before(&window, at);
+                if let Some(section) = section.filter(|section| section.summed.start >= earliest) {
+                    self.rest.start += (at + TRAILER_BYTES) as u64;
+                    return Ok(Some(section));
+                }
+            }
+            // The windows overlap, so that each trailer lies within one.
+            self.rest.start += (window.len() - TRAILER_BYTES + 1) as u64;
         }
     }
 
-    /// Takes the section whose trailer is at this offset; `None` if the bytes are no trailer of
-    /// this file.
-    fn split_at_trailer(&mut self, at: usize) -> Option<Section> {
-        let trailer = Trailer::decode(&self.unread[at..])
-            .filter(|trailer| self.ids.contains(&Some(trailer.file_id)))?;
-        let start = at.checked_sub(usize::try_from(trailer.length).ok()?)?;
-        let rest = self.unread.split_off(at + TRAILER_BYTES);
-        let mut bytes = std::mem::replace(&mut self.unread, rest);
-        bytes.drain(..start);
-        Some(Section { trailer, bytes })
+    /// The section whose trailer is at this offset of the next bytes; `None` if that is no trailer
+    /// of this file.
+    fn section_before(&self, window: &[u8], at: usize) -> Option<Section<'a>> {
+        let bytes = window.get(at..at + TRAILER_BYTES)?;
+        let (numbers, checksum) = bytes.split_at(TRAILER_BYTES - CHECKSUM_DIGITS);
+        let trailer =
+            Trailer::decode(numbers).filter(|trailer| self.ids.contains(&Some(trailer.file_id)))?;
+        let position = self.rest.start + at as u64;
+        let summed = FileRange {
+            start: position.checked_sub(trailer.length)?,
+            end: position + numbers.len() as u64,
+            ..self.rest
+        };
+        Some(Section {
+            trailer,
+            summed,
+            checksum: hexadecimal(checksum)?,
+        })
     }
 }

@@ -78,7 +78,7 @@ pub(super) fn numbers(reader: &mut RdbReader<'_>, count: usize) -> Skipped {
 }
 
 fn words(reader: &mut RdbReader<'_>, count: usize) -> Skipped {
-    reader.take(count * WORD_BYTES).map(drop)
+    reader.skip(count * WORD_BYTES)
 }
 
 fn pair(reader: &mut RdbReader<'_>) -> Skipped {
@@ -87,7 +87,7 @@ fn pair(reader: &mut RdbReader<'_>) -> Skipped {
 
 fn stream(reader: &mut RdbReader<'_>, kind: u8) -> Skipped {
     let has_meta = kind >= kind::STREAM_LISTPACKS_2;
-    let raw_id = |reader: &mut RdbReader<'_>| reader.take(ID_BYTES).map(drop);
+    let raw_id = |reader: &mut RdbReader<'_>| reader.skip(ID_BYTES);
     each(reader, pair)?;
     // The length and the last ID; then two more IDs and the number of added entries.
     numbers(reader, if has_meta { 8 } else { 3 })?;
@@ -152,7 +152,7 @@ pub(super) fn module_value(reader: &mut RdbReader<'_>) -> Result<String, Malform
         match reader.number()? {
             END => return Ok(name.collect()),
             SIGNED | UNSIGNED => numbers(reader, 1)?,
-            FLOAT => reader.take(size_of::<f32>()).map(drop)?,
+            FLOAT => reader.skip(size_of::<f32>())?,
             DOUBLE => words(reader, 1)?,
             STRING => reader.skip_string()?,
             _ => return Err(MalformedValue),

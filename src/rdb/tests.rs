@@ -1,9 +1,11 @@
 //! Tests of the file format: damage costs one section, and a stream may arrive in any pieces.
 
 use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
 
+use crate::file::{FileBatches, FileRange, READ_BYTES};
 use crate::item::{self, Format, FormatError, Item};
-use crate::reader::{Batch, BatchReader, ReadError};
+use crate::reader::{BatchReader, ReadError};
 use crate::section::{self, SectionReader};
 use crate::version::RdbVersion;
 use crate::writer::SnapshotWriter;
@@ -26,14 +28,38 @@ fn file_of(id: u64, values: &[&[u8]]) -> Vec<u8> {
 }
 
 /// The databases of the keys. Each key is named after its database.
-fn keys_of(batch: &Batch) -> Vec<u64> {
+fn keys_of<'a>(items: impl Iterator<Item = Result<(u64, Item<'a>), FormatError>>) -> Vec<u64> {
     let key = |item: Result<(u64, Item<'_>), _>| match item.expect("a valid item") {
         (db, Item::Key(key)) => {
             Some(db).inspect(|db| assert_eq!(*key.name, *db.to_string().as_bytes()))
         }
         _ => None,
     };
-    batch.items().filter_map(key).collect()
+    items.filter_map(key).collect()
+}
+
+/// A file in memory.
+struct InMemory<'a>(&'a [u8]);
+
+impl FileExt for InMemory<'_> {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.0
+            .get(offset as usize..)
+            .unwrap_or_default()
+            .read(buffer)
+    }
+
+    fn write_at(&self, _: &[u8], _: u64) -> io::Result<usize> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+fn whole<'a>(file: &'a InMemory<'_>) -> FileRange<'a> {
+    FileRange {
+        file,
+        start: 0,
+        end: file.0.len() as u64,
+    }
 }
 
 fn keys_of_sections(file: &[u8]) -> Vec<u64> {
@@ -42,12 +68,20 @@ fn keys_of_sections(file: &[u8]) -> Vec<u64> {
         section::id_at_start(&file[..section::START_BYTES]),
         section::id_at_end(end),
     ];
-    let mut reader = SectionReader::new(file, ids, usize::MAX);
-    let sections = std::iter::from_fn(|| reader.next_section().expect("memory"));
-    sections
-        .filter_map(|section| section.verify())
-        .flat_map(|(_, batch)| keys_of(&batch))
-        .collect()
+    let file = InMemory(file);
+    let mut reader = SectionReader {
+        rest: whole(&file),
+        ids,
+    };
+    let mut keys = Vec::new();
+    while let Some(section) = reader.next_section().expect("memory") {
+        if let Some(mut batches) = section.verify().expect("memory") {
+            while let Some(batch) = batches.next_batch().expect("valid items") {
+                keys.extend(keys_of(batch.items()));
+            }
+        }
+    }
+    keys
 }
 
 /// Gives one byte at a time.
@@ -70,7 +104,7 @@ fn keys_of_stream(source: impl Read, item_max_bytes: usize) -> Result<Vec<u64>, 
     let mut reader = BatchReader::open(source, item_max_bytes).map_err(format)?;
     let mut keys = Vec::new();
     while let Some(batch) = reader.next_batch().map_err(format)? {
-        keys.extend(keys_of(&batch));
+        keys.extend(keys_of(batch.items()));
     }
     Ok(keys)
 }
@@ -100,6 +134,58 @@ fn any_damaged_byte_costs_one_section_at_most() {
         keys_of_sections(&file[..file.len() - section::END_BYTES - 1]),
         [0, 1]
     );
+}
+
+#[test]
+fn a_trailer_is_found_across_two_reads_and_after_a_long_value() {
+    for length in (READ_BYTES - 200..READ_BYTES).chain([3 << 20]) {
+        assert_eq!(
+            keys_of_sections(&file_of(7, &[&vec![b'a'; length], b"b"])),
+            [0, 1]
+        );
+    }
+}
+
+#[test]
+fn a_long_value_stays_in_the_file_and_a_long_name_does_not() {
+    let long = vec![b'a'; 3 << 20];
+    let mut text = Vec::new();
+    rdb::put_text(&mut text, &long);
+    let items: [&[u8]; 7] = [
+        b"\x00\x01k",
+        &text,
+        b"\x07\x01m\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05",
+        &text,
+        b"\x00\x00",
+        &text,
+        b"\x01v\xff",
+    ];
+    let bytes = items.concat();
+    let file = InMemory(&bytes);
+    let mut batches = FileBatches::new(whole(&file), Format::OWN);
+    let mut next = || batches.next_batch().expect("valid items");
+
+    let value = next()
+        .and_then(|batch| batch.long_value)
+        .expect("a long value");
+    assert!(value.with_reader(|mut reader| reader.string().is_ok_and(|string| *string == long)));
+    let module = next().expect("a key");
+    assert_eq!(
+        Vec::from_iter(module.items()),
+        [Ok((0, Item::Unsupported("ReJSON-RL".to_owned())))]
+    );
+    let named = next().expect("a key");
+    assert!(matches!(named.items().next(), Some(Ok((_, Item::Key(key)))) if *key.name == long));
+    assert!(next().is_none());
+
+    let cut = InMemory(&bytes[..long.len()]);
+    let error = FileBatches::new(whole(&cut), Format::OWN)
+        .next_batch()
+        .err();
+    assert!(matches!(
+        error,
+        Some(ReadError::Format(FormatError::Truncated))
+    ));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use support::data::{fill_strings, info, start_loaded, wait_for_info};
 use support::files::directory;
-use support::program::larder_path;
+use support::program::{larder_path, named_as_redis, with_library};
 use support::server::{Server, wait_until};
 use support::tool;
 
@@ -143,7 +143,7 @@ fn an_unreadable_rdb_file_beside_the_restart_file_ends_the_start_and_changes_no_
 }
 
 #[test]
-fn a_server_saves_nothing_after_a_later_one_has_taken_its_directory() {
+fn a_server_saves_no_restart_file_after_a_later_one_has_taken_its_directory() {
     let (_dir, dir) = directory();
     let first = start_loaded(&["--dir", &dir]);
     set(&first, "old");
@@ -151,15 +151,50 @@ fn a_server_saves_nothing_after_a_later_one_has_taken_its_directory() {
     set(&second, "new");
     second.connect().check("SAVE", "OK");
 
-    let error = first.connect().line("SAVE").to_string();
-    assert!(error.contains("a later server has taken"), "{error}");
-    stop(first);
+    let log = stop(first);
+    assert!(log.contains("a later server has taken"), "{log}");
 
     // Without a successor that runs, the loss of the keys is a failure.
     drop(start_loaded(&["--dir", &dir]));
     set(&second, "outdated");
     assert!(!second.terminate().success());
     assert_eq!(get(&start_loaded(&["--dir", &dir])), "new");
+}
+
+#[test]
+fn under_the_name_of_redis_a_server_saves_whatever_others_use_its_directory() {
+    let (folder, dir) = directory();
+    let start = || {
+        let flags = ["--bind", "127.0.0.1", "--dir", &dir, "--save", RARELY];
+        let server = Server::start_program(&named_as_redis(folder.path()), &flags);
+        wait_for_info(&mut server.connect(), "loading", "0");
+        server
+    };
+    let first = start();
+    stop(start());
+    set(&first, "saved");
+    first.connect().check("SAVE", "OK");
+
+    let second = start();
+    assert_eq!(get(&second), "saved");
+    set(&first, "stopped");
+    stop(first);
+    assert_eq!(get(&start()), "stopped");
+}
+
+#[test]
+fn a_file_system_that_cannot_sync_a_directory_fails_no_snapshot() {
+    if !cfg!(target_os = "linux") || !tool::is_installed("cc", &["--version"]) {
+        return;
+    }
+    let (folder, dir) = directory();
+    let script = with_library("no_directory_sync", folder.path());
+    let server = Server::start_program(&script, &["--dir", &dir]);
+    wait_for_info(&mut server.connect(), "loading", "0");
+    set(&server, "kept");
+    server.connect().check("SAVE", "OK");
+    stop(server);
+    assert_eq!(get(&start_loaded(&["--dir", &dir])), "kept");
 }
 
 #[test]

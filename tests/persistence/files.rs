@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use larder::app;
 use larder::base::clock::UnixTime;
+use larder::base::crc64::crc64;
 use larder::base::slot::slot_of;
 use larder::base::text::counted;
 use larder::config::Config;
@@ -21,7 +22,8 @@ use support::data::{
 };
 use support::embedded::EmbeddedServer;
 use support::files::directory;
-use support::server::Server;
+use support::program::named_as_redis;
+use support::server::{Server, reserve_port};
 use support::tool;
 
 #[test]
@@ -175,6 +177,67 @@ fn no_key_of_a_damaged_file_of_redis_is_loaded() {
             .success()
     );
     server.connect().check("DBSIZE", "0");
+}
+
+/// An interrupted copy leaves such a file. Its end must not pass for `rdbchecksum no`.
+#[test]
+fn no_key_of_a_file_that_ends_in_zeros_is_loaded() {
+    let (_dir, dir) = directory();
+    let items = b"\x00\x01a\x011\x00\x01b\x08half";
+    for header in [b"REDIS0003", b"REDIS0011"] {
+        fs::write(
+            format!("{dir}/dump.rdb"),
+            [header, &items[..], &[0; 100]].concat(),
+        )
+        .expect("a file");
+        let server = start_loaded(&["--dir", &dir]);
+        server.connect().check("DBSIZE", "0");
+        assert!(server.output().contains("the file stays as"));
+    }
+}
+
+#[test]
+fn under_the_name_of_redis_an_intact_file_is_loaded_whole_or_ends_the_start() {
+    let (folder, dir) = directory();
+    let program = named_as_redis(folder.path());
+    let path = folder.path().join("dump.rdb");
+    let flags = ["--bind", "127.0.0.1", "--dir", &dir];
+    let unreadable: [(&[u8], &str); 3] = [
+        (b"\x1e\x01h\x00\x00", "unknown RDB type 30"),
+        (
+            b"\x07\x01j\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x00",
+            "1 (type ReJSON-RL)",
+        ),
+        (b"\xfe\x14\x00\x01b\x012", "1 (database 20)"),
+    ];
+    for (item, problem) in unreadable {
+        let mut file = [b"REDIS0015\x00\x01a\x011", item, b"\xff"].concat();
+        file.extend(crc64(&file).to_le_bytes());
+        fs::write(&path, &file).expect("a file");
+        let ended = tool::run(
+            Command::new(&program)
+                .args(flags)
+                .args(["--port", &reserve_port().to_string()]),
+            b"",
+        );
+        let log = ended.all();
+        assert_eq!(ended.status.code(), Some(1), "{log}");
+        assert!(
+            log.contains(problem) && log.contains("move the file away"),
+            "{log}"
+        );
+        assert!(fs::read(&path).is_ok_and(|found| found == file));
+
+        start_loaded(&["--dir", &dir])
+            .connect()
+            .check("STRLEN a", "1");
+
+        *file.last_mut().expect("a checksum") ^= 1;
+        fs::write(&path, &file).expect("a file");
+        let server = Server::start_program(&program, &flags);
+        wait_for_info(&mut server.connect(), "loading", "0");
+        server.connect().check("DBSIZE", "0");
+    }
 }
 
 /// The load itself is too short to be observed, so the test sets its progress.

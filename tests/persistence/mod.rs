@@ -12,6 +12,7 @@ mod files;
 mod formats;
 mod from_redis;
 mod import_faults;
+mod large_keys;
 mod payloads;
 mod prefix_rules;
 mod snapshots;

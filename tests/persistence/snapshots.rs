@@ -133,7 +133,6 @@ fn commands_and_metrics_report_each_snapshot() {
 #[test]
 fn save_points_and_flushall_start_snapshots() {
     let (_dir, dir) = directory();
-    // A second server in the same directory would take it from the first.
     let saved_keys = || {
         let (_copy, copy) = directory();
         fs::copy(format!("{dir}/dump.rdb"), format!("{copy}/dump.rdb")).expect("a snapshot");
@@ -385,35 +384,32 @@ fn a_load_drops_expired_keys_and_respects_maxmemory() {
     wait_until("the key expires", || {
         client.line("EXISTS brief").integer() == 0
     });
-    for (policy, counter) in [
-        ("allkeys-lru", "evicted_keys"),
-        ("volatile-lru", "rdb_last_load_keys_skipped"),
-    ] {
-        let small = start_loaded(&[
+    let start = |policy| {
+        start_loaded(&[
             "--dir",
             &dir,
             "--maxmemory",
             "6mb",
             "--maxmemory-policy",
             policy,
-        ]);
-        let mut client = small.connect();
-        assert_eq!(info(&mut client, "rdb_last_load_keys_expired"), "1");
-        let kept = keys(&small);
-        let lost = info(&mut client, counter).parse::<i64>().expect("a number");
-        assert!(
-            (10_000..60_000).contains(&kept) && lost >= 40_000,
-            "{policy}: {kept} keys, {lost} lost"
-        );
+        ])
+    };
+
+    let small = start("allkeys-lru");
+    let mut client = small.connect();
+    assert_eq!(info(&mut client, "rdb_last_load_keys_expired"), "1");
+    let kept = keys(&small);
+    let lost = info(&mut client, "evicted_keys")
+        .parse::<i64>()
+        .expect("a number");
+    assert!(
+        (10_000..60_000).contains(&kept) && lost >= 40_000,
+        "{kept} keys, {lost} lost"
+    );
+
+    for policy in ["noeviction", "volatile-lru"] {
+        let small = start(policy);
+        assert_eq!(keys(&small), 100_000, "{policy}");
+        assert!(small.connect().line("SET one more").is_error());
     }
-    let small = start_loaded(&[
-        "--dir",
-        &dir,
-        "--maxmemory",
-        "6mb",
-        "--maxmemory-policy",
-        "noeviction",
-    ]);
-    assert_eq!(keys(&small), 100_000);
-    assert!(small.connect().line("SET one more").is_error());
 }

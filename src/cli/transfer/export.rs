@@ -232,7 +232,11 @@ impl Export<'_> {
             Some(Reader::Valkey) => bail!(NeedsVersion(RdbVersion::Valkey9)),
             None => {}
         }
-        let hash = rdb::decode_body(key.kind, key.body, &Thresholds::default());
+        let hash = rdb::decode_body(
+            key.kind,
+            rdb::RdbReader::new(key.body),
+            &Thresholds::default(),
+        );
         let hash = hash.map_err(|_| anyhow!("the hash {} is invalid", key.name.escape_ascii()))?;
         self.records.push(key.meta, &key.name, |out| {
             rdb::encode(hash.as_ref(), self.version.dialect(), out)

@@ -10,7 +10,7 @@ use crate::db::put::NewValue;
 use crate::entry::Metadata;
 use crate::expiry::index::FIRST;
 use crate::key::ShardMap;
-use crate::keyspace::{Keyspace, OutOfMemory};
+use crate::keyspace::Keyspace;
 
 /// Keys that are stored under one hold of a shard's lock.
 pub const LOADED_PER_STEP: usize = 256;
@@ -93,14 +93,12 @@ impl Keyspace {
     }
 
     /// Stores keys that belong to one shard, under one hold of its lock, and empties the list.
-    /// Returns the number of keys for which there is no room.
+    /// Returns the number of keys for which the arena of the shard has no room.
     pub fn load_keys(&self, shard: usize, keys: &mut Vec<LoadedKey<'_>>, now_ms: u64) -> usize {
         let wanted_bytes = keys.iter().map(LoadedKey::bytes).sum();
         self.train_if_needed(wanted_bytes);
-        // As in Redis, `noeviction` loads all keys, and refuses writes afterwards.
-        if self.reclaimer(shard).before_load(wanted_bytes) == Err(OutOfMemory) && self.evicts() {
-            return keys.drain(..).count();
-        }
+        // As in Redis, the keys are loaded even if none can be evicted. Writes are refused then.
+        let _ = self.reclaimer(shard).before_load(wanted_bytes);
         let mut guard = self.lock(shard);
         let mut refused = 0;
         for key in keys.drain(..) {

@@ -132,7 +132,7 @@ fn decode(records: &mut RecordBuffer) -> Contents {
                 }
                 let value = rdb::decode_body(
                     kind,
-                    &body[..body.len() - reader.rest().len()],
+                    RdbReader::new(&body[..body.len() - reader.rest().len()]),
                     &Thresholds::default(),
                 );
                 assert_eq!(
@@ -206,11 +206,50 @@ fn a_large_collection_is_saved_next_if_a_writer_waits_for_it() {
 }
 
 #[test]
-fn a_flush_interrupts_an_open_slot() {
+fn a_flush_at_any_step_costs_only_keys_of_its_database() {
+    let mut flushes_in_a_record = 0;
+    for (steps, flushed) in [(0, 0), (0, 3), (1, 0), (40, 0)] {
+        let keyspace = filled();
+        let expected = contents(&keyspace);
+        let mut records = RecordBuffer::default();
+        let mut walk = open(&keyspace, &mut records);
+        for _ in 0..steps {
+            // A waiting writer makes the walk begin the record of its key.
+            let key = keyspace.shard_map().key(b"{tag}0");
+            keyspace.lock(0).db(0).delays_write(&key);
+            walk.step(NOW_MS, |_| true, &mut records)
+                .expect("no interruption");
+        }
+        flushes_in_a_record += usize::from(keyspace.lock(0).db(flushed).delays_flush());
+        drop(keyspace.lock(0).take_db(flushed));
+        set_string(keyspace.lock(0).db(flushed), &name(0), b"new");
+        while walk
+            .step(NOW_MS, |_| true, &mut records)
+            .expect("no interruption")
+            != WalkStep::Done
+        {}
+
+        let saved = decode(&mut records);
+        assert!(
+            saved
+                .iter()
+                .all(|(key, digest)| expected.get(key) == Some(digest))
+        );
+        assert!(
+            expected
+                .keys()
+                .all(|key| key.0 == flushed || saved.contains_key(key))
+        );
+    }
+    assert!(flushes_in_a_record > 0);
+}
+
+#[test]
+fn a_swap_interrupts_an_open_slot() {
     let keyspace = filled();
     let mut records = RecordBuffer::default();
     let mut walk = open(&keyspace, &mut records);
-    drop(keyspace.lock(0).take_db(0));
+    keyspace.lock(0).swap_dbs(0, 1, NOW_MS);
     assert_eq!(
         walk.step(NOW_MS, |_| true, &mut records),
         Err(WalkInterrupted)

@@ -12,7 +12,9 @@ use tempfile::TempDir;
 
 use support::client::Client;
 use support::cluster::Cluster;
-use support::documents::{count, token};
+use support::data::wait_for_info;
+use support::documents::{count, noise, token};
+use support::files::directory;
 use support::full_cache::assert_promised_peak;
 use support::limits::MEGABYTE;
 use support::paths::in_repository;
@@ -159,6 +161,41 @@ fn a_server_stays_within_a_small_container_on_a_large_host() {
 
         overfill(server.address(), &mut observer);
         assert_promised_peak(&mut observer);
+    }
+}
+
+#[test]
+fn a_small_container_restarts_with_a_full_queue() {
+    let Some(container) = Container::create(256 * MEGABYTE) else {
+        return;
+    };
+    let (_dir, dir) = directory();
+    let program = container.program();
+    let flags = ["--dir", &dir, "--maxmemory-policy", "noeviction"];
+    let mut server = Server::start_program(&program, &flags);
+    let mut client = server.connect();
+    let mut jobs = 0;
+    loop {
+        let mut request = vec!["RPUSH".to_owned(), "jobs".to_owned()];
+        request.extend((jobs..jobs + 100).map(|number| noise(number, 1_000)));
+        let reply = client.cmd(&request);
+        if reply.is_error() {
+            assert!(reply.to_string().contains("OOM"), "{reply}");
+            break;
+        }
+        jobs += 100;
+    }
+
+    // The first writes the restart file, and the second the RDB file.
+    for shutdown in ["SHUTDOWN", "SHUTDOWN SAVE"] {
+        client.send_line(shutdown);
+        assert!(server.wait_exit().success(), "{}", server.output());
+        server = Server::start_program(&program, &flags);
+        client = server.connect();
+        wait_for_info(&mut client, "loading", "0");
+        assert_is_contained(&mut client, 256 * MEGABYTE);
+        assert_eq!(client.line("LLEN jobs").integer(), jobs as i64);
+        assert_promised_peak(&mut client);
     }
 }
 

@@ -2,8 +2,6 @@
 //! lost, and no lock may have two holders.
 
 use std::fs;
-use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -16,8 +14,7 @@ use crate::partitions::{assert_linearizable, fault_duration, flags, history, say
 use support::client::{self, Client};
 use support::cluster::Cluster;
 use support::namespaces::{self, Network, NetworkFaults};
-use support::paths::in_repository;
-use support::program::larder_path;
+use support::program::with_library;
 use support::tool;
 
 const NODES: usize = 3;
@@ -39,24 +36,6 @@ enum Ailment {
     SlowDisks {
         fsync_ms: u64,
     },
-}
-
-/// Writes a script that runs the server with `slow_disk.c`. Returns its path.
-fn program_with_slow_disk(dir: &Path) -> String {
-    let library = dir.join("slow_disk.so");
-    let mut compiler = Command::new("cc");
-    compiler
-        .args(["-shared", "-fPIC", "-o"])
-        .arg(&library)
-        .arg(in_repository("tests/support/slow_disk.c"));
-    let built = tool::run(&mut compiler, b"");
-    assert!(built.status.success(), "{}", built.all());
-
-    let server = larder_path();
-    let script = dir.join("start");
-    let text = format!("#!/bin/sh\nLD_PRELOAD={library:?} exec {server:?} \"$@\"\n");
-    tool::write_script(&script, &text);
-    script.display().to_string()
 }
 
 /// Stops and continues a process as a CPU quota would, for the duration of a fault.
@@ -119,7 +98,7 @@ fn check_history(ailment: Ailment, after_leader: usize) {
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = Cluster::prepare_on(&network, 0, &flags(&["--dir", "{dir}"]));
     if matches!(ailment, Ailment::SlowDisks { .. }) {
-        cluster.program = Some(program_with_slow_disk(dir.path()));
+        cluster.program = Some(with_library("slow_disk", dir.path()));
     }
     cluster.bootstrap(NODES);
     cluster.wait_ok();

@@ -5,6 +5,9 @@
 //! a distance of thirteen bits. The reference copies two bytes more than its length.
 
 use std::cell::RefCell;
+use std::io::BufRead;
+
+use super::read::read_pieces;
 
 /// Upper bound of the expansion per input byte.
 pub(super) const EXPANSION_MAX: usize = 132;
@@ -80,30 +83,32 @@ fn put_literals(bytes: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Decompresses `bytes`. Returns `None` unless the result is exactly `length` bytes long.
-pub(crate) fn decompress(mut bytes: &[u8], length: usize) -> Option<Vec<u8>> {
+/// Decompresses all of `input`, which has `input_bytes`. Returns `None` unless the result is
+/// exactly `length` bytes long.
+pub(super) fn decompress(
+    mut input: impl BufRead,
+    input_bytes: usize,
+    length: usize,
+) -> Option<Vec<u8>> {
     // The length is untrusted, so one that the input cannot reach is not allocated.
-    if length > bytes.len().saturating_mul(EXPANSION_MAX) {
+    if length > input_bytes.saturating_mul(EXPANSION_MAX) {
         return None;
     }
 
-    let mut out: Vec<u8> = Vec::with_capacity(length);
-    while let Some((&control, rest)) = bytes.split_first() {
-        bytes = rest;
+    let mut out = Vec::new();
+    out.try_reserve_exact(length).ok()?;
+    while let Some(control) = next_byte(&mut input) {
         if control < 32 {
-            let (literal, rest) = bytes.split_at_checked(usize::from(control) + 1)?;
-            out.extend_from_slice(literal);
-            bytes = rest;
+            read_pieces(&mut input, usize::from(control) + 1, |literal| {
+                out.extend_from_slice(literal)
+            })?;
         } else {
             let mut count = usize::from(control >> 5) + 2;
             if control >> 5 == 7 {
-                let (&more, rest) = bytes.split_first()?;
-                count += usize::from(more);
-                bytes = rest;
+                count += usize::from(next_byte(&mut input)?);
             }
 
-            let (&low, rest) = bytes.split_first()?;
-            bytes = rest;
+            let low = next_byte(&mut input)?;
             let distance = (usize::from(control & 0x1F) << 8 | usize::from(low)) + 1;
             let mut from = out.len().checked_sub(distance)?;
             if out.len() + count > length {
@@ -126,11 +131,25 @@ pub(crate) fn decompress(mut bytes: &[u8], length: usize) -> Option<Vec<u8>> {
     (out.len() == length).then_some(out)
 }
 
+fn next_byte(input: &mut impl BufRead) -> Option<u8> {
+    let byte = *input.fill_buf().ok()?.first()?;
+    input.consume(1);
+    Some(byte)
+}
+
 #[cfg(test)]
 mod tests {
     use larder_base::rng::Rng;
 
-    use super::{compress, decompress};
+    use super::compress;
+
+    /// Also checks that the input may come in any pieces.
+    fn decompress(bytes: &[u8], length: usize) -> Option<Vec<u8>> {
+        let whole = super::decompress(bytes, bytes.len(), length);
+        let pieces = std::io::BufReader::with_capacity(3, bytes);
+        assert_eq!(super::decompress(pieces, bytes.len(), length), whole);
+        whole
+    }
 
     #[test]
     fn any_bytes_survive_compression() {

@@ -1,15 +1,14 @@
 //! Decodes values in every RDB format that Redis ever wrote.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::io::{BufRead, BufReader, Read, Take};
 
 use super::{container, kind, lzf, mark, streams, string, ziplist};
 use crate::value::hash::{FieldExpiryUpdate, Hash};
 use crate::value::list::{List, ListEnd};
 use crate::value::listpack::{Element, Pack, PackBuf};
 use crate::value::set::Set;
-use crate::value::small_bytes::SmallBytes;
-use crate::value::zset::SortedSet;
+use crate::value::zset::{AddOptions, SortedSet, ZaddOutcome};
 use crate::value::{Collection, PackedEncoding, Thresholds, Typed, Value};
 use larder_base::num::{IntegerText, parse_f64};
 
@@ -41,18 +40,12 @@ pub fn decode(bytes: &[u8], thresholds: &Thresholds) -> Result<Value, MalformedV
 /// As for [`decode`].
 pub fn decode_body(
     kind: u8,
-    body: &[u8],
+    mut body: RdbReader<'_>,
     thresholds: &Thresholds,
 ) -> Result<Value, MalformedValue> {
     // A file may have a collection of any size. The length of its body still bounds the expansion.
-    read_body(
-        kind,
-        RdbReader {
-            decompressed_left: usize::MAX,
-            ..RdbReader::new(body)
-        },
-        thresholds,
-    )
+    body.decompressed_left = usize::MAX;
+    read_body(kind, body, thresholds)
 }
 
 fn read_body(
@@ -111,10 +104,29 @@ enum Length {
     Encoded(u8),
 }
 
-/// Reads from the front of a byte slice. Each method fails if the bytes are invalid or end too
-/// early.
+/// Passes the next `length` bytes of `input` to `each`; `None` if it fails or ends before.
+#[inline]
+pub(super) fn read_pieces(
+    input: &mut impl BufRead,
+    mut length: usize,
+    mut each: impl FnMut(&[u8]),
+) -> Option<()> {
+    while length > 0 {
+        let buffered = input.fill_buf().ok().filter(|bytes| !bytes.is_empty())?;
+        let count = length.min(buffered.len());
+        each(&buffered[..count]);
+        input.consume(count);
+        length -= count;
+    }
+    Some(())
+}
+
+/// Reads from the front of a byte slice, or from a file. Each method fails if the bytes are invalid
+/// or end too early.
 pub struct RdbReader<'a> {
     rest: &'a [u8],
+    /// If there is a file, `rest` is empty.
+    file: Option<Take<&'a mut dyn BufRead>>,
     decompressed_left: usize,
     skipped_decompressed_bytes: usize,
     is_truncated: bool,
@@ -124,10 +136,26 @@ impl<'a> RdbReader<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
         Self {
             rest: bytes,
+            file: None,
             decompressed_left: DECOMPRESSED_MAX_BYTES,
             skipped_decompressed_bytes: 0,
             is_truncated: false,
         }
+    }
+
+    /// Reads up to `bytes` of a file, so that a long value is never in memory twice.
+    pub fn of_file(file: &'a mut dyn BufRead, bytes: u64) -> Self {
+        Self {
+            file: Some(Read::take(file, bytes)),
+            ..Self::new(&[])
+        }
+    }
+
+    /// Number of bytes that are left.
+    pub fn left(&self) -> usize {
+        self.file
+            .as_ref()
+            .map_or(self.rest.len(), |file| file.limit() as usize)
     }
 
     /// The decompressed length of the compressed strings that [`Self::skip_string`] has skipped.
@@ -141,13 +169,14 @@ impl<'a> RdbReader<'a> {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.rest.is_empty()
+        self.left() == 0
     }
 
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
+    /// Borrows bytes of the slice. It fails for a file.
     pub fn take(&mut self, length: usize) -> Result<&'a [u8], MalformedValue> {
         let Some((taken, rest)) = self.rest.split_at_checked(length) else {
             self.is_truncated = true;
@@ -157,8 +186,54 @@ impl<'a> RdbReader<'a> {
         Ok(taken)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], MalformedValue> {
-        self.take(N)?.try_into().map_err(|_| MalformedValue)
+    /// Passes the next bytes of the slice or the file to `each`.
+    #[inline]
+    fn pieces(&mut self, length: usize, mut each: impl FnMut(&[u8])) -> Result<(), MalformedValue> {
+        let Some(file) = &mut self.file else {
+            return self.take(length).map(&mut each);
+        };
+        self.is_truncated = read_pieces(file, length, each).is_none();
+        if self.is_truncated {
+            Err(MalformedValue)
+        } else {
+            Ok(())
+        }
+    }
+
+    pub fn skip(&mut self, length: usize) -> Result<(), MalformedValue> {
+        self.pieces(length, |_| {})
+    }
+
+    fn bytes(&mut self, length: usize) -> Result<Cow<'a, [u8]>, MalformedValue> {
+        if self.file.is_none() {
+            return self.take(length).map(Cow::Borrowed);
+        }
+        let mut bytes = Vec::with_capacity(length.min(self.left()));
+        self.pieces(length, |piece| bytes.extend_from_slice(piece))?;
+        Ok(Cow::Owned(bytes))
+    }
+
+    #[inline]
+    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], MalformedValue> {
+        let Some((array, rest)) = self.rest.split_first_chunk() else {
+            return self.array_of_file();
+        };
+        self.rest = rest;
+        Ok(*array)
+    }
+
+    #[cold]
+    fn array_of_file<const N: usize>(&mut self) -> Result<[u8; N], MalformedValue> {
+        let mut array = [0; N];
+        self.is_truncated = self
+            .file
+            .as_mut()
+            .is_none_or(|file| file.read_exact(&mut array).is_err());
+        if self.is_truncated {
+            Err(MalformedValue)
+        } else {
+            Ok(array)
+        }
     }
 
     pub fn byte(&mut self) -> Result<u8, MalformedValue> {
@@ -195,7 +270,7 @@ impl<'a> RdbReader<'a> {
     /// input's length.
     pub(super) fn count(&mut self) -> Result<usize, MalformedValue> {
         let count = self.length()?;
-        if count > self.rest.len() {
+        if count > self.left() {
             Err(MalformedValue)
         } else {
             Ok(count)
@@ -211,7 +286,7 @@ impl<'a> RdbReader<'a> {
         let integer = |value: i64| Cow::Owned(IntegerText::new().format(value).to_vec());
         Ok(match self.any_length()? {
             Length::Number(length) => {
-                Cow::Borrowed(self.take(usize::try_from(length).map_err(|_| MalformedValue)?)?)
+                self.bytes(usize::try_from(length).map_err(|_| MalformedValue)?)?
             }
             Length::Encoded(string::INT8) => integer(i64::from(i8::from_le_bytes(self.array()?))),
             Length::Encoded(string::INT16) => integer(i64::from(i16::from_le_bytes(self.array()?))),
@@ -223,7 +298,15 @@ impl<'a> RdbReader<'a> {
                     .decompressed_left
                     .checked_sub(length)
                     .ok_or(MalformedValue)?;
-                Cow::Owned(lzf::decompress(self.take(compressed)?, length).ok_or(MalformedValue)?)
+                let plain = match &mut self.file {
+                    Some(file) if compressed as u64 <= file.limit() => {
+                        // The decoder reads single bytes, which need a buffer of a known type.
+                        let input = BufReader::new(file.take(compressed as u64));
+                        lzf::decompress(input, compressed, length)
+                    }
+                    _ => lzf::decompress(self.take(compressed)?, compressed, length),
+                };
+                Cow::Owned(plain.ok_or(MalformedValue)?)
             }
             Length::Encoded(_) => return Err(MalformedValue),
         })
@@ -247,7 +330,7 @@ impl<'a> RdbReader<'a> {
             }
             Length::Encoded(_) => return Err(MalformedValue),
         };
-        self.take(length).map(drop)
+        self.skip(length)
     }
 
     /// Reads the score of a member in a sorted set of type `kind`.
@@ -259,7 +342,7 @@ impl<'a> RdbReader<'a> {
                 SCORE_NAN => f64::NAN,
                 SCORE_INFINITE => f64::INFINITY,
                 SCORE_NEGATIVE_INFINITE => f64::NEG_INFINITY,
-                length => parse_f64(self.take(usize::from(length))?).ok_or(MalformedValue)?,
+                length => parse_f64(&self.bytes(usize::from(length))?).ok_or(MalformedValue)?,
             }
         };
         if score.is_nan() {
@@ -382,12 +465,15 @@ fn sorted_set(
     kind: u8,
     thresholds: &Thresholds,
 ) -> Result<SortedSet, MalformedValue> {
-    let mut members: Vec<(SmallBytes, f64)> = Vec::new();
+    let mut set = SortedSet::new();
+    let mut insert =
+        |member: &[u8], score| match set.add(member, score, AddOptions::default(), thresholds) {
+            ZaddOutcome::New(_) => Ok(()),
+            _ => Err(MalformedValue),
+        };
     if matches!(kind, kind::ZSET | kind::ZSET_2) {
-        let count = reader.count()?;
-        for _ in 0..count {
-            let member = SmallBytes::from(&*reader.string()?);
-            members.push((member, reader.score(kind)?));
+        for _ in 0..reader.count()? {
+            insert(&reader.string()?, reader.score(kind)?)?;
         }
     } else {
         let bytes = reader.string()?;
@@ -396,8 +482,7 @@ fn sorted_set(
                 .as_f64()
                 .filter(|score| !score.is_nan())
                 .ok_or(MalformedValue)?;
-            members.push((member.with_bytes(|bytes| SmallBytes::from(bytes)), score));
-            Ok(())
+            member.with_bytes(|member| insert(member, score))
         };
         if kind == kind::ZSET_ZIPLIST {
             for_pairs(ziplist::elements(&bytes)?.into_iter(), &mut add)?;
@@ -405,13 +490,7 @@ fn sorted_set(
             for_pairs(pack(&bytes)?.iter(), &mut add)?;
         }
     }
-
-    let mut seen = HashSet::new();
-    if !members.iter().all(|(member, _)| seen.insert(&**member)) {
-        return Err(MalformedValue);
-    }
-    drop(seen);
-    non_empty(SortedSet::from_members(members, thresholds))
+    non_empty(set)
 }
 
 /// Passes elements to `each` in pairs. Fails if their number is odd.

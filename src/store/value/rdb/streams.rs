@@ -102,7 +102,7 @@ fn encode_group(group: &ConsumerGroup, has_active_time: bool, out: &mut Vec<u8>)
 
 /// Decodes an ID of 16 bytes.
 pub(super) fn read_raw_id(reader: &mut RdbReader<'_>) -> Result<StreamId, MalformedValue> {
-    StreamId::from_bytes(reader.take(ID_BYTES)?).ok_or(MalformedValue)
+    StreamId::from_bytes(&reader.array::<ID_BYTES>()?).ok_or(MalformedValue)
 }
 
 /// Decodes an ID of two numbers.

@@ -75,7 +75,8 @@ impl Leaf {
             right.put(0, key.score, id);
             return Some(right);
         }
-        self.move_back(&mut right, LEAF_MAX / 2);
+        // Descending members, as in the files of Redis, leave full leaves behind, too.
+        self.move_back(&mut right, if at == 0 { LEAF_MAX } else { LEAF_MAX / 2 });
         match at.checked_sub(self.len()) {
             Some(behind) if behind > 0 => right.put(behind, key.score, id),
             _ => self.put(at, key.score, id),
