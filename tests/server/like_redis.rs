@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
 use larder::config::param;
-use support::program::larder_path;
+use support::program::named_as_redis;
 use support::server::{Server, wait_until};
 use support::tool;
 use tempfile::TempDir;
@@ -32,12 +31,8 @@ fn write(dir: &Path, name: &str, text: &str) -> String {
 
 /// Starts Larder by a link with the name of Redis's program, and waits for the end of its load.
 fn start_as_redis(dir: &Path, flags: &[&str]) -> Server {
-    let link = dir.join("redis-server");
-    if !link.exists() {
-        symlink(larder_path(), &link).expect("a link");
-    }
     let own = ["--bind", "127.0.0.1", "--dir", dir.to_str().expect("UTF-8")];
-    let server = Server::start_program(link.to_str().expect("UTF-8"), &[&own, flags].concat());
+    let server = Server::start_program(&named_as_redis(dir), &[&own, flags].concat());
     wait_until("the keys are loaded", || {
         server.connect().line("PING").to_string() == "PONG"
     });

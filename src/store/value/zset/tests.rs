@@ -325,3 +325,25 @@ fn invalid_listpacks_are_rejected() {
     assert!(!check(&["a", "1", "a", "2"]));
     assert!(!check(&[]));
 }
+
+/// The files of Redis have the members in descending order.
+#[test]
+fn descending_members_take_as_little_memory_as_ascending_ones() {
+    let [ascending, descending] = [1.0, -1.0].map(|sign| {
+        let mut set = SortedSet::new();
+        for number in 0..10_000 {
+            let member = number.to_string();
+            set.add(
+                member.as_bytes(),
+                sign * f64::from(number),
+                AddOptions::default(),
+                &Thresholds::default(),
+            );
+        }
+        set.heap_bytes()
+    });
+    assert!(
+        descending < ascending * 103 / 100,
+        "{descending} and {ascending}"
+    );
+}
