@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::ToSocketAddrs;
 use std::path::Path;
 use std::process::Command;
 
@@ -111,6 +112,11 @@ fn a_full_server_delivers_each_job_that_it_has_accepted() {
 
 #[test]
 fn common_command_lines_start_the_server() {
+    let mut found = "localhost:0".to_socket_addrs().expect("the name resolves");
+    let localhost = match found.any(|address| address.is_ipv6()) {
+        true => "127.0.0.1 -::1",
+        false => "127.0.0.1",
+    };
     for (line, name, expected) in [
         (&["--requirepass pw"][..], "requirepass", "pw"),
         (
@@ -122,7 +128,7 @@ fn common_command_lines_start_the_server() {
         (
             &["/usr/local/bin/redis-server", "--bind", "localhost"],
             "bind",
-            "127.0.0.1 -::1",
+            localhost,
         ),
         (
             &["valkey-server", "--log-format", "legacy", "--hz", "1000"],
