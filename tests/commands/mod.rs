@@ -32,6 +32,7 @@ mod oracle;
 mod prefix_rules;
 mod pubsub;
 mod purge;
+mod reply_schemas;
 mod scan;
 mod script_conflicts;
 mod scripts;

@@ -3,7 +3,6 @@
 
 use larder::command::core::context::Cx;
 use larder::command::core::keys;
-use larder::command::core::registry;
 use larder::command::core::spec::arg::{Arg, ArgType};
 use larder::command::core::spec::category;
 use larder::command::core::spec::flags::{
@@ -456,25 +455,6 @@ fn unknown_commands_return_the_errors_of_redis() {
         (&[""], "ERR unknown command '', with args beginning with: "),
     ] {
         assert_eq!(resolve(request), expected, "{request:?}");
-    }
-}
-
-#[test]
-fn the_documentation_lists_every_command_once() {
-    let page = families::table().markdown();
-    let lines: Vec<&str> = page.lines().filter(|line| line.starts_with("- ")).collect();
-    let named: Vec<String> = families::table()
-        .all()
-        .iter()
-        .filter_map(registry::Command::syntax)
-        .collect();
-    assert_eq!(lines.len(), named.len());
-    for syntax in named {
-        assert_eq!(
-            page.matches(&format!("- `{syntax}`: ")).count(),
-            1,
-            "{syntax}"
-        );
     }
 }
 

@@ -4,10 +4,13 @@
 //! `LARDER_TEST_WRITE_README=1 cargo test --test integration docs::` updates the tables.
 
 use larder::cli;
+use larder::command::core::registry::Command;
+use larder::command::core::spec::CommandGroup;
 use larder::command::families;
 use larder::config::redis::parameters::{self, Effect};
 use larder::config::{Config, param};
 use larder::monitor::METRICS;
+use std::collections::BTreeMap;
 use std::env;
 use std::ffi::OsString;
 use std::fs;
@@ -107,11 +110,65 @@ fn parameters_are_as_in_the_table() {
 
 #[test]
 fn commands_are_as_in_the_table() {
-    hold(
-        "docs/reference/commands.md",
-        "commands",
-        &families::table().markdown(),
-    );
+    hold("docs/reference/commands.md", "commands", &command_list());
+}
+
+#[test]
+fn the_documentation_lists_every_command_once() {
+    let page = command_list();
+    let lines: Vec<&str> = page.lines().filter(|line| line.starts_with("- ")).collect();
+    let named: Vec<String> = families::table()
+        .all()
+        .iter()
+        .filter_map(Command::syntax)
+        .collect();
+    assert_eq!(lines.len(), named.len());
+    for syntax in named {
+        assert_eq!(
+            page.matches(&format!("- `{syntax}`: ")).count(),
+            1,
+            "{syntax}"
+        );
+    }
+}
+
+/// The reference's list of commands, by group.
+fn command_list() -> String {
+    let mut groups: BTreeMap<CommandGroup, String> = BTreeMap::new();
+    for command in families::table().all() {
+        let lines = groups.entry(command.spec.group).or_default();
+        if let Some(syntax) = command.syntax() {
+            lines.push_str(&format!("- `{syntax}`: {}\n", command.spec.summary));
+        }
+    }
+
+    let sections: Vec<String> = groups
+        .into_iter()
+        .map(|(group, lines)| format!("### {}\n\n{lines}", title(group)))
+        .collect();
+    sections.join("\n")
+}
+
+/// The heading of a group in the reference.
+fn title(group: CommandGroup) -> &'static str {
+    match group {
+        CommandGroup::Generic => "Keys",
+        CommandGroup::String => "Strings",
+        CommandGroup::Bitmap => "Bitmaps",
+        CommandGroup::List => "Lists",
+        CommandGroup::Hash => "Hashes",
+        CommandGroup::Set => "Sets",
+        CommandGroup::SortedSet => "Sorted sets",
+        CommandGroup::Stream => "Streams",
+        CommandGroup::Geo => "Geospatial indexes",
+        CommandGroup::HyperLogLog => "HyperLogLogs",
+        CommandGroup::PubSub => "Publish and subscribe",
+        CommandGroup::Transactions => "Transactions",
+        CommandGroup::Scripting => "Scripts",
+        CommandGroup::Connection => "Connections",
+        CommandGroup::Server => "Server",
+        CommandGroup::Cluster => "Cluster",
+    }
 }
 
 /// One test for both tables, because two tests that update one page would undo each other's change.

@@ -8,8 +8,7 @@ use std::fmt::Write;
 use std::sync::OnceLock;
 
 use crate::core::context::Cx;
-use crate::core::spec::{CommandGroup, Handler, Spec};
-use larder_base::sort::ColdSort;
+use crate::core::spec::{Handler, Spec};
 use larder_base::text::same_bytes;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -160,35 +159,6 @@ impl CommandTable {
         }
         let subcommand = self.find_subcommand(command, &args[1]);
         subcommand.ok_or_else(|| Error::unknown_subcommand(command.spec.name, &args[1]))
-    }
-
-    /// Formats the reference's list of commands, by group.
-    pub fn markdown(&self) -> String {
-        let mut groups: Vec<CommandGroup> = self
-            .entries
-            .iter()
-            .map(|command| command.spec.group)
-            .collect();
-        groups.cold_sort();
-        groups.dedup();
-        let mut page = String::new();
-        for group in groups {
-            let heading = group.title();
-            let _ = writeln!(page, "### {heading}\n");
-            for command in self
-                .entries
-                .iter()
-                .filter(|command| command.spec.group == group)
-            {
-                if let Some(syntax) = command.syntax() {
-                    let _ = writeln!(page, "- `{syntax}`: {}", command.spec.summary);
-                }
-            }
-            page.push('\n');
-        }
-        page.truncate(page.trim_end().len());
-        page.push('\n');
-        page
     }
 }
 

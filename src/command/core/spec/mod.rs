@@ -124,28 +124,6 @@ impl CommandGroup {
         }
     }
 
-    /// Returns the heading for the reference.
-    pub const fn title(self) -> &'static str {
-        match self {
-            Self::Generic => "Keys",
-            Self::String => "Strings",
-            Self::Bitmap => "Bitmaps",
-            Self::List => "Lists",
-            Self::Hash => "Hashes",
-            Self::Set => "Sets",
-            Self::SortedSet => "Sorted sets",
-            Self::Stream => "Streams",
-            Self::Geo => "Geospatial indexes",
-            Self::HyperLogLog => "HyperLogLogs",
-            Self::PubSub => "Publish and subscribe",
-            Self::Transactions => "Transactions",
-            Self::Scripting => "Scripts",
-            Self::Connection => "Connections",
-            Self::Server => "Server",
-            Self::Cluster => "Cluster",
-        }
-    }
-
     /// Returns the ACL category that the group implies.
     const fn category(self) -> Categories {
         match self {
