@@ -25,7 +25,7 @@ use larder_command::cache::rule_sources;
 use larder_command::families;
 use larder_command::new_settings::NewSettings;
 use larder_config::Config;
-use larder_config::choices::{Compression, EvictionPolicy};
+use larder_config::choices::Compression;
 use larder_config::container;
 use larder_config::redis::Dialect;
 use larder_config::store::ConfigStore;
@@ -53,7 +53,6 @@ use larder_persistence::restart;
 use larder_server::net::listener::BoundListener;
 use larder_server::{Server, shutdown};
 use larder_store::compression::Mode;
-use larder_store::eviction::policy::Policy;
 use larder_store::key::ShardMap;
 use larder_store::keyspace::Keyspace;
 
@@ -273,7 +272,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
     } else {
         layout
     };
-    let policy = policy_of(config.maxmemory_policy);
+    let policy = config.maxmemory_policy;
     let limit_bytes = config.maxmemory.bytes();
     let seed = rng.next_u64();
     let keyspace = Arc::new(Keyspace::new(
@@ -363,7 +362,7 @@ fn apply_config_changes(
             warn_of_maxmemory(after);
         }
         if before.maxmemory_policy != after.maxmemory_policy {
-            keyspace.set_policy(policy_of(after.maxmemory_policy));
+            keyspace.set_policy(after.maxmemory_policy);
         }
         if compression_of(before) != compression_of(after) {
             keyspace.set_compression(compression_of(after));
@@ -382,20 +381,6 @@ fn compression_of(config: &Config) -> Mode {
         Compression::No => Mode::No,
         Compression::Auto => Mode::Auto,
         Compression::Yes => Mode::Yes,
-    }
-}
-
-/// The store's policy for a parameter value.
-fn policy_of(policy: EvictionPolicy) -> Policy {
-    match policy {
-        EvictionPolicy::NoEviction => Policy::NoEviction,
-        EvictionPolicy::AllKeysLru => Policy::AllkeysLru,
-        EvictionPolicy::AllKeysLfu => Policy::AllkeysLfu,
-        EvictionPolicy::AllKeysRandom => Policy::AllkeysRandom,
-        EvictionPolicy::VolatileLru => Policy::VolatileLru,
-        EvictionPolicy::VolatileLfu => Policy::VolatileLfu,
-        EvictionPolicy::VolatileRandom => Policy::VolatileRandom,
-        EvictionPolicy::VolatileTtl => Policy::VolatileTtl,
     }
 }
 

@@ -8,7 +8,7 @@
 //! limits   shared fixed bounds               cpu_yield    cooperative yielding during long work
 //! crc64    checksum of DUMP and RDB files    file         creates files with safe modes
 //! format   levels of the cluster's formats   os/          all that differs between Linux and macOS
-//! rules/   options for keys with a prefix    budget       the rules of memory
+//! rules/   options for keys with a prefix    budget/      the rules of memory, eviction policies
 //! sort/    one sort for all cold callers     invariant    checks that a release makes, too
 //! ```
 #![warn(unreachable_pub)]

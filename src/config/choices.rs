@@ -3,6 +3,7 @@
 use crate::error::InvalidValue;
 use crate::param::ValueKind;
 use crate::types::Value;
+pub use larder_base::budget::policy::Policy as EvictionPolicy;
 
 /// An enumeration that a parameter can hold. A variant's first name is printed; further names are
 /// synonyms.
@@ -57,60 +58,8 @@ impl<T: Choice> Value for T {
     }
 }
 
-/// Policy that chooses the keys to evict when `maxmemory` is reached.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum EvictionPolicy {
-    /// Evicts nothing; writes that need memory fail with OOM.
-    NoEviction,
-    /// Evicts any key, the least recently used first.
-    #[default]
-    AllKeysLru,
-    /// Evicts any key by frequency (S3-FIFO).
-    AllKeysLfu,
-    AllKeysRandom,
-    /// Evicts keys with a TTL by recency.
-    VolatileLru,
-    /// Evicts keys with a TTL by frequency.
-    VolatileLfu,
-    VolatileRandom,
-    /// Evicts the key with the shortest remaining TTL.
-    VolatileTtl,
-}
-
-impl EvictionPolicy {
-    /// The name that Redis uses.
-    pub fn name(self) -> &'static str {
-        Self::NAMES
-            .iter()
-            .find(|&&(_, choice)| choice == self)
-            .map_or("", |&(name, _)| name)
-    }
-
-    /// Whether the policy evicts only keys with a TTL.
-    pub const fn is_volatile(self) -> bool {
-        matches!(
-            self,
-            Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl
-        )
-    }
-
-    /// Whether the policy evicts by frequency.
-    pub const fn is_lfu(self) -> bool {
-        matches!(self, Self::AllKeysLfu | Self::VolatileLfu)
-    }
-}
-
 impl Choice for EvictionPolicy {
-    const NAMES: &'static [(&'static str, Self)] = &[
-        ("volatile-lru", Self::VolatileLru),
-        ("volatile-lfu", Self::VolatileLfu),
-        ("volatile-random", Self::VolatileRandom),
-        ("volatile-ttl", Self::VolatileTtl),
-        ("allkeys-lru", Self::AllKeysLru),
-        ("allkeys-lfu", Self::AllKeysLfu),
-        ("allkeys-random", Self::AllKeysRandom),
-        ("noeviction", Self::NoEviction),
-    ];
+    const NAMES: &'static [(&'static str, Self)] = Self::ALL;
 }
 
 /// Value of `compression`.

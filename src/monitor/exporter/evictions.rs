@@ -33,15 +33,15 @@ mod tests {
     #[test]
     fn evictions_are_attributed_to_the_policy_of_their_time() {
         let mut ledger = EvictionsByPolicy::default();
-        ledger.attribute(0, EvictionPolicy::AllKeysLru);
-        ledger.attribute(10, EvictionPolicy::AllKeysLru);
+        ledger.attribute(0, EvictionPolicy::AllkeysLru);
+        ledger.attribute(10, EvictionPolicy::AllkeysLru);
         ledger.attribute(15, EvictionPolicy::VolatileTtl);
-        ledger.attribute(15, EvictionPolicy::AllKeysLru);
-        ledger.attribute(16, EvictionPolicy::AllKeysLru);
+        ledger.attribute(15, EvictionPolicy::AllkeysLru);
+        ledger.attribute(16, EvictionPolicy::AllkeysLru);
         assert_eq!(
             ledger.by_policy,
             [
-                (EvictionPolicy::AllKeysLru, 11),
+                (EvictionPolicy::AllkeysLru, 11),
                 (EvictionPolicy::VolatileTtl, 5)
             ]
         );

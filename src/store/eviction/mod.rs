@@ -14,7 +14,7 @@
 //! A replica evicts no entry of its primary's slots: the primary does, and sends the removal.
 //!
 //! ```text
-//! policy       the maxmemory policies
+//! policy       the maxmemory policies, which `base` defines
 //! clock        the time of accesses
 //! queue        entries in the order of rank
 //! min_tree     the least of many numbers
@@ -33,7 +33,6 @@ pub(crate) mod clock;
 pub(crate) mod ghost;
 mod min_tree;
 pub mod pinned;
-pub mod policy;
 pub(crate) mod queue;
 pub(crate) mod report_tree;
 pub(crate) mod reports;
@@ -44,3 +43,5 @@ pub(crate) mod state;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod victims;
+
+pub use larder_base::budget::policy;

@@ -22,7 +22,28 @@ pub enum Policy {
 }
 
 impl Policy {
+    /// The policies with their names, in the order in which Redis lists them.
+    pub const ALL: &[(&str, Self)] = &[
+        ("volatile-lru", Self::VolatileLru),
+        ("volatile-lfu", Self::VolatileLfu),
+        ("volatile-random", Self::VolatileRandom),
+        ("volatile-ttl", Self::VolatileTtl),
+        ("allkeys-lru", Self::AllkeysLru),
+        ("allkeys-lfu", Self::AllkeysLfu),
+        ("allkeys-random", Self::AllkeysRandom),
+        ("noeviction", Self::NoEviction),
+    ];
+
+    /// The name that Redis uses.
+    pub fn name(self) -> &'static str {
+        Self::ALL
+            .iter()
+            .find(|&&(_, choice)| choice == self)
+            .map_or("", |&(name, _)| name)
+    }
+
     /// Whether only entries with an expiration may be evicted.
+    #[inline]
     pub fn is_volatile(self) -> bool {
         matches!(
             self,
@@ -31,7 +52,8 @@ impl Policy {
     }
 
     /// Whether every entry may be evicted.
-    pub(crate) fn is_allkeys(self) -> bool {
+    #[inline]
+    pub fn is_allkeys(self) -> bool {
         matches!(
             self,
             Self::AllkeysLru | Self::AllkeysLfu | Self::AllkeysRandom
@@ -40,15 +62,16 @@ impl Policy {
 
     /// Whether the victims come from random draws.
     #[inline]
-    pub(crate) fn draws_keys(self) -> bool {
+    pub fn draws_keys(self) -> bool {
         matches!(
             self,
             Self::AllkeysRandom | Self::VolatileRandom | Self::VolatileTtl
         )
     }
 
+    /// Whether the least recently used entry is the victim.
     #[inline]
-    pub(crate) fn is_lru(self) -> bool {
+    pub fn is_lru(self) -> bool {
         matches!(self, Self::AllkeysLru | Self::VolatileLru)
     }
 
