@@ -248,7 +248,6 @@ pub fn thresholds(config: &Config) -> Thresholds {
         hash_max_listpack_entries: length(config.hash_max_listpack_entries),
         hash_max_listpack_value: length(config.hash_max_listpack_value),
         list_max_listpack_size: config.list_max_listpack_size,
-        list_compress_depth: 0,
         set_max_intset_entries: length(config.set_max_intset_entries),
         set_max_listpack_entries: length(config.set_max_listpack_entries),
         set_max_listpack_value: length(config.set_max_listpack_value),

@@ -38,6 +38,15 @@ pub(crate) fn write_element(reply: &mut Reply, element: Element<'_>) {
     }
 }
 
+/// Writes an element as a bulk string, or null for a missing one.
+#[inline(always)]
+pub(crate) fn write_element_or_null(reply: &mut Reply, element: Option<Element<'_>>) {
+    match element {
+        Some(element) => write_element(reply, element),
+        None => reply.null(),
+    }
+}
+
 /// Parses the cursor of SCAN, HSCAN, SSCAN or ZSCAN.
 ///
 /// As in Redis, white space, a sign and zeros may precede the number, and a NUL byte ends it.
@@ -171,6 +180,26 @@ pub(crate) fn write_scan(reply: &mut Reply, step: impl FnOnce(&mut Reply) -> (u6
     reply.bulk_integer(cursor as i64);
     reply.array(written);
     reply.append(elements);
+}
+
+/// Parses the options of LMPOP, ZMPOP and their blocking forms, and returns the number of elements
+/// to pop.
+///
+/// # Errors
+/// An option other than one COUNT, or a count below 1.
+#[inline]
+pub(crate) fn parse_pop_count(words: Args<'_>) -> Result<usize, Error> {
+    let mut count = None;
+    let mut options = Options::new(words);
+    while let Some(name) = options.next_name() {
+        if count.is_some() || name.as_bytes() != b"count" {
+            return Err(Error::Syntax);
+        }
+        let number = parse_i64(options.value()?).filter(|number| *number > 0);
+        let number = number.ok_or(Error::Fixed("ERR count should be greater than 0"))?;
+        count = Some(usize::try_from(number).unwrap_or(usize::MAX));
+    }
+    Ok(count.unwrap_or(1))
 }
 
 /// How many random elements a request wants, and whether they may repeat.

@@ -63,6 +63,7 @@ use crate::observe::recent_misses::RecentMisses;
 use crate::observe::registry::ObserverRegistry;
 pub use crate::stored_string::{PlainString, StoredString};
 use crate::table::EntryTable;
+pub use crate::value::ExpiryUpdate;
 
 /// Free cells of an index that count as used. They are spread over its size classes, where no
 /// defragmentation recovers them. In a small shard they would take the whole allowance for free
@@ -74,16 +75,6 @@ const INDEX_SLACK_BYTES: usize = 64 * 1024;
 pub struct Found {
     pub(crate) handle: Handle,
     version: Version,
-}
-
-/// The expiration of a key whose value is replaced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ExpiryUpdate {
-    /// Keeps the present expiration, and the attributes as an edit does. A new entry has none.
-    Keep,
-    Clear,
-    /// Expires the key at this Unix time in ms.
-    At(u64),
 }
 
 /// A string to be stored.

@@ -77,18 +77,6 @@ impl NewValue<'_> {
     }
 }
 
-impl ExpiryUpdate {
-    /// The expiration of a key that now has `current_ms`.
-    #[inline]
-    pub fn resolve(self, current_ms: impl FnOnce() -> Option<u64>) -> Option<u64> {
-        match self {
-            Self::Keep => current_ms(),
-            Self::Clear => None,
-            Self::At(expires_at_ms) => Some(expires_at_ms),
-        }
-    }
-}
-
 impl Db {
     /// The write of a new value at this Unix time.
     #[inline(always)]

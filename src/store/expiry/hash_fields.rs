@@ -118,7 +118,7 @@ mod tests {
     use crate::memory::defrag::Defragmenter;
     use crate::observe::events::KeyEvent;
     use crate::transfer::slots::SlotRole;
-    use crate::value::hash::{FieldExpiryUpdate, Hash};
+    use crate::value::hash::Hash;
     use crate::value::{Thresholds, ValueRef};
     use larder_base::rng::Rng;
 
@@ -171,8 +171,8 @@ mod tests {
         match rng.below(12) {
             0..4 => {
                 let (expiry, field_expires_at_ms) = match rng.below(3) {
-                    0 => (FieldExpiryUpdate::At(expires_at_ms), expires_at_ms),
-                    _ => (FieldExpiryUpdate::Clear, u64::MAX),
+                    0 => (ExpiryUpdate::At(expires_at_ms), expires_at_ms),
+                    _ => (ExpiryUpdate::Clear, u64::MAX),
                 };
                 let value = vec![b'v'; rng.below(60) as usize];
                 edit(db, &name, now_ms, |hash| {
@@ -277,11 +277,11 @@ mod tests {
         let mut db = Db::new(ShardMap::seeded(0, 1), Policy::NoEviction, START_MS);
         db.observers_mut().set_events_enabled(true);
         for (name, field, expiry) in [
-            (&b"stays"[..], &b"a"[..], FieldExpiryUpdate::Clear),
-            (b"stays", b"b", FieldExpiryUpdate::At(START_MS + 1)),
-            (b"goes", b"a", FieldExpiryUpdate::At(START_MS + 2)),
+            (&b"stays"[..], &b"a"[..], ExpiryUpdate::Clear),
+            (b"stays", b"b", ExpiryUpdate::At(START_MS + 1)),
+            (b"goes", b"a", ExpiryUpdate::At(START_MS + 2)),
             // Its slot's owner reports the expiration.
-            (b"hidden", b"a", FieldExpiryUpdate::At(START_MS + 1)),
+            (b"hidden", b"a", ExpiryUpdate::At(START_MS + 1)),
         ] {
             edit(&mut db, name, START_MS, |hash| {
                 hash.set(field, b"v", expiry, &Thresholds::default(), START_MS)
@@ -313,7 +313,7 @@ mod tests {
             edit(&mut db, &name, START_MS, |hash| {
                 for field in 0..10 {
                     let field = format!("f{field}");
-                    let expiry = FieldExpiryUpdate::At(START_MS + 10);
+                    let expiry = ExpiryUpdate::At(START_MS + 10);
                     hash.set(
                         field.as_bytes(),
                         b"v",

@@ -42,6 +42,28 @@ use bytes::Bytes;
 use crate::memory::size_class::allocated_bytes;
 use crate::value::dirty_elements::{DirtyElements, Tracker, TrackerId};
 
+/// The expiration of a key or hash field whose value is replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExpiryUpdate {
+    /// Keeps the present expiration, and the attributes as an edit does. A new entry has none.
+    Keep,
+    Clear,
+    /// Expires at this Unix time in ms, which must not be 0 for a field.
+    At(u64),
+}
+
+impl ExpiryUpdate {
+    /// The expiration of a key or field that now has `current_ms`.
+    #[inline]
+    pub fn resolve(self, current_ms: impl FnOnce() -> Option<u64>) -> Option<u64> {
+        match self {
+            Self::Keep => current_ms(),
+            Self::Clear => None,
+            Self::At(expires_at_ms) => Some(expires_at_ms),
+        }
+    }
+}
+
 /// Limits of the packed encodings, named after Redis's directives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Thresholds {
@@ -50,8 +72,6 @@ pub struct Thresholds {
     pub hash_max_listpack_value: usize,
     /// Limit of one listpack: a positive number counts elements, -1 to -5 stand for 4 to 64 KiB.
     pub list_max_listpack_size: i64,
-    /// Accepted for compatibility; lists are never compressed.
-    pub list_compress_depth: u32,
     pub set_max_intset_entries: usize,
     pub set_max_listpack_entries: usize,
     /// In bytes.
@@ -73,7 +93,6 @@ impl Default for Thresholds {
             hash_max_listpack_entries: 512,
             hash_max_listpack_value: 64,
             list_max_listpack_size: -2,
-            list_compress_depth: 0,
             set_max_intset_entries: 512,
             set_max_listpack_entries: 128,
             set_max_listpack_value: 64,

@@ -6,7 +6,7 @@ use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, RW, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
-use crate::data::elements::write_element;
+use crate::data::elements::write_element_or_null;
 use crate::data::expire::{ExpiryUnit, GETEX_EXPIRATION};
 use crate::data::hash::options::{FieldList, FieldOptions, unknown_option};
 use crate::data::hash::write::take_fields;
@@ -17,9 +17,10 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
+use larder_store::db::ExpiryUpdate;
 use larder_store::db::collections::{EditOutcome, KeyOutcome};
 use larder_store::value::Thresholds;
-use larder_store::value::hash::{FieldExpiryUpdate, Hash};
+use larder_store::value::hash::Hash;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -74,19 +75,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
 
 const INVALID_COUNT: &str = "ERR invalid number of fields";
 
-/// How HGETEX changes the expiration of fields.
-#[derive(Clone, Copy, Debug)]
-enum ExpiryChange {
-    Keep,
-    Persist,
-    ExpireAt(u64),
-}
-
 /// Parses the arguments of HGETEX after the key.
 fn parse_change_and_fields(
     words: Args<'_>,
     now_ms: u64,
-) -> Result<(ExpiryChange, Args<'_>), Error> {
+) -> Result<(ExpiryUpdate, Args<'_>), Error> {
     let mut options = FieldOptions::new(
         words,
         FieldList {
@@ -95,26 +88,26 @@ fn parse_change_and_fields(
         },
     );
 
-    let mut change = ExpiryChange::Keep;
+    let mut change = ExpiryUpdate::Keep;
     while let Some(name) = options.next_name()? {
         let unit = ExpiryUnit::of_option(name);
         if unit.is_none() && !name.eq_ignore_ascii_case(b"persist") {
             return Err(unknown_option(name));
         }
-        if !matches!(change, ExpiryChange::Keep) {
+        if !matches!(change, ExpiryUpdate::Keep) {
             return Err(Error::Fixed(
                 "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified",
             ));
         }
 
         change = match unit {
-            Some(unit) => ExpiryChange::ExpireAt(parse_expires_at_ms(
+            Some(unit) => ExpiryUpdate::At(parse_expires_at_ms(
                 unit,
                 options.expire_time()?,
                 now_ms,
                 "hgetex",
             )?),
-            None => ExpiryChange::Persist,
+            None => ExpiryUpdate::Clear,
         };
     }
 
@@ -126,7 +119,7 @@ fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let now_ms = cx.data.now_ms();
     require_hash(cx, &key)?;
     let (change, fields) = parse_change_and_fields(args.from_index(2), cx.now_ms)?;
-    if matches!(change, ExpiryChange::ExpireAt(expires_at_ms) if expires_at_ms <= now_ms) {
+    if matches!(change, ExpiryUpdate::At(expires_at_ms) if expires_at_ms <= now_ms) {
         return take_fields(cx, &key, fields);
     }
 
@@ -134,22 +127,12 @@ fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         let mut updated = 0u64;
         reply.array(fields.len());
         for field in fields.iter() {
-            match hash.as_ref().get(field, now_ms) {
-                Some(value) => write_element(reply, value),
-                None => reply.null(),
-            }
+            write_element_or_null(reply, hash.as_ref().get(field, now_ms));
 
             match (hash.as_ref().expires_at_ms(field, now_ms), change) {
-                (None, _) | (_, ExpiryChange::Keep) | (Some(None), ExpiryChange::Persist) => {}
+                (None, _) | (_, ExpiryUpdate::Keep) | (Some(None), ExpiryUpdate::Clear) => {}
                 (Some(_), change) => {
-                    hash.set_expiry(
-                        field,
-                        if let ExpiryChange::ExpireAt(expires_at_ms) = change {
-                            Some(expires_at_ms)
-                        } else {
-                            None
-                        },
-                    );
+                    hash.set_expiry(field, change.resolve(|| None));
                     updated += 1;
                 }
             }
@@ -164,7 +147,7 @@ fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
     cx.data.dirty += updated;
     if updated > 0 {
-        let event = if matches!(change, ExpiryChange::Persist) {
+        let event = if matches!(change, ExpiryUpdate::Clear) {
             "hpersist"
         } else {
             "hexpire"
@@ -180,7 +163,7 @@ struct HsetexRequest<'a> {
     key_exists: Option<bool>,
     /// FXX or FNX: whether all of the fields must exist or none.
     fields_exist: Option<bool>,
-    expiry: Option<FieldExpiryUpdate>,
+    expiry: Option<ExpiryUpdate>,
     /// Alternating fields and values.
     pairs: Args<'a>,
 }
@@ -214,13 +197,13 @@ impl<'a> HsetexRequest<'a> {
 
                 previous = Some(word);
                 expiry = Some(match unit {
-                    Some(unit) => FieldExpiryUpdate::At(parse_expires_at_ms(
+                    Some(unit) => ExpiryUpdate::At(parse_expires_at_ms(
                         unit,
                         options.expire_time()?,
                         now_ms,
                         "hsetex",
                     )?),
-                    None => FieldExpiryUpdate::Keep,
+                    None => ExpiryUpdate::Keep,
                 });
             } else if is(b"fnx") || is(b"fxx") {
                 if *fields_exist.get_or_insert(is(b"fxx")) != is(b"fxx") {
@@ -271,7 +254,7 @@ impl<'a> HsetexRequest<'a> {
                 hash.set(
                     field,
                     value,
-                    self.expiry.unwrap_or(FieldExpiryUpdate::Clear),
+                    self.expiry.unwrap_or(ExpiryUpdate::Clear),
                     thresholds,
                     now_ms,
                 );
@@ -282,7 +265,7 @@ impl<'a> HsetexRequest<'a> {
 
     /// Whether the expiration time has passed, so that the fields are deleted instead of set.
     fn is_past(&self, now_ms: u64) -> bool {
-        matches!(self.expiry, Some(FieldExpiryUpdate::At(expires_at_ms)) if expires_at_ms <= now_ms)
+        matches!(self.expiry, Some(ExpiryUpdate::At(expires_at_ms)) if expires_at_ms <= now_ms)
     }
 }
 
@@ -309,7 +292,7 @@ fn hsetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             key_outcome
         };
         notify_edit(cx, "hdel", key_outcome, &key);
-    } else if matches!(request.expiry, Some(FieldExpiryUpdate::At(_))) {
+    } else if matches!(request.expiry, Some(ExpiryUpdate::At(_))) {
         cx.data.notify(EventClass::Hash, "hexpire", key.bytes);
     }
 

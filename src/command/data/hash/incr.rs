@@ -13,8 +13,8 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
+use larder_store::db::ExpiryUpdate;
 use larder_store::db::collections::EditOutcome;
-use larder_store::value::hash::FieldExpiryUpdate;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -70,7 +70,7 @@ fn update_number<R>(
             None => sum(None, &mut keep),
         };
         if result.is_ok() {
-            hash.set(field, &changed, FieldExpiryUpdate::Keep, thresholds, now_ms);
+            hash.set(field, &changed, ExpiryUpdate::Keep, thresholds, now_ms);
         }
         EditOutcome::changed_if(result.is_ok(), result)
     })?;

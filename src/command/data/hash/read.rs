@@ -4,7 +4,7 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, READONLY};
 use crate::core::spec::{CommandGroup, Handler, Spec};
-use crate::data::elements::write_element;
+use crate::data::elements::{write_element, write_element_or_null};
 use crate::data::hash::{INSPECTED_KEY, KEY_AND_FIELD, KEY_ONLY, READ_KEY};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -125,14 +125,9 @@ fn hget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
     let stored = cx.data.get_hash(&key)?;
-    match stored
-        .as_ref()
-        .map(PlainHash::fields)
-        .and_then(|hash| hash.get(&args[2], now_ms))
-    {
-        Some(value) => write_element(cx.reply, value),
-        None => cx.reply.null(),
-    }
+    let hash = stored.as_ref().map(PlainHash::fields);
+    let value = hash.and_then(|hash| hash.get(&args[2], now_ms));
+    write_element_or_null(cx.reply, value);
     Ok(())
 }
 
@@ -144,10 +139,7 @@ fn hmget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let fields = args.from_index(2);
     cx.reply.array(fields.len());
     for field in fields.iter() {
-        match hash.and_then(|hash| hash.get(field, now_ms)) {
-            Some(value) => write_element(cx.reply, value),
-            None => cx.reply.null(),
-        }
+        write_element_or_null(cx.reply, hash.and_then(|hash| hash.get(field, now_ms)));
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, RW};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
-use crate::data::elements::write_element;
+use crate::data::elements::write_element_or_null;
 use crate::data::hash::{
     CHANGED_KEY, KEY_AND_FIELDS, edit_hash, edit_replying, notify_edit, parse_fields, require_hash,
     write_nulls,
@@ -15,9 +15,9 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
+use larder_store::db::ExpiryUpdate;
 use larder_store::db::collections::EditOutcome;
 use larder_store::key::Key;
-use larder_store::value::hash::FieldExpiryUpdate;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -112,8 +112,7 @@ fn set_fields(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str) -> Result<
         let mut added = 0;
         let mut words = pairs.iter();
         while let (Some(field), Some(value)) = (words.next(), words.next()) {
-            added +=
-                i64::from(hash.set(field, value, FieldExpiryUpdate::Clear, thresholds, now_ms));
+            added += i64::from(hash.set(field, value, ExpiryUpdate::Clear, thresholds, now_ms));
         }
         EditOutcome::changed(added)
     })?;
@@ -131,7 +130,7 @@ fn hsetnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         if hash.as_ref().get(field, now_ms).is_some() {
             return EditOutcome::unchanged(false);
         }
-        hash.set(field, value, FieldExpiryUpdate::Clear, thresholds, now_ms);
+        hash.set(field, value, ExpiryUpdate::Clear, thresholds, now_ms);
         EditOutcome::changed(true)
     })?;
     let is_set = edited.is_some_and(|(is_set, _)| is_set);
@@ -186,10 +185,7 @@ pub(super) fn take_fields(cx: &mut Cx<'_>, key: &Key<'_>, fields: Args<'_>) -> R
         // Whether the values fit must be known before the first one is removed.
         reply.array(fields.len());
         for field in fields.iter() {
-            match hash.as_ref().get(field, now_ms) {
-                Some(value) => write_element(reply, value),
-                None => reply.null(),
-            }
+            write_element_or_null(reply, hash.as_ref().get(field, now_ms));
         }
         if !reply.enforce_limit(mark) {
             return EditOutcome::unchanged(0);
@@ -200,10 +196,7 @@ pub(super) fn take_fields(cx: &mut Cx<'_>, key: &Key<'_>, fields: Args<'_>) -> R
         let mut removed_total = 0u64;
         reply.array(fields.len());
         for field in fields.iter() {
-            match hash.as_ref().get(field, now_ms) {
-                Some(value) => write_element(reply, value),
-                None => reply.null(),
-            }
+            write_element_or_null(reply, hash.as_ref().get(field, now_ms));
             removed_total += u64::from(hash.remove(field, now_ms).is_some());
         }
         EditOutcome::changed_if(removed_total > 0, removed_total)

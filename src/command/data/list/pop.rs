@@ -1,12 +1,12 @@
 //! LPOP, RPOP and LMPOP: remove and return elements from one end of a list.
 
 use crate::core::context::Cx;
-use crate::core::options::Options;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
 use crate::core::spec::{CommandGroup, Handler, Spec};
 use crate::data::access::KEY;
+use crate::data::elements::parse_pop_count;
 use crate::data::list::{ENDS, parse_end, pop_elements};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
@@ -123,21 +123,11 @@ impl<'a> LmpopRequest<'a> {
             usize::try_from(numkeys.ok_or(Error::NumkeysNotPositive)?).unwrap_or(usize::MAX);
         let keys = args.from_index(at + 1);
         let end = parse_end(keys.get(numkeys).ok_or(Error::Syntax)?)?;
-        let mut count = None;
-        let mut options = Options::new(keys.from_index(numkeys + 1));
-        while let Some(name) = options.next_name() {
-            if count.is_some() || name.as_bytes() != b"count" {
-                return Err(Error::Syntax);
-            }
-            let number = parse_i64(options.value()?).filter(|number| *number > 0);
-            let number = number.ok_or(Error::Fixed("ERR count should be greater than 0"))?;
-            count = Some(usize::try_from(number).unwrap_or(usize::MAX));
-        }
         Ok(Self {
             keys,
             numkeys,
             end,
-            count: count.unwrap_or(1),
+            count: parse_pop_count(keys.from_index(numkeys + 1))?,
         })
     }
 

@@ -7,7 +7,7 @@ use crate::core::spec::flags::{FAST, READONLY};
 use crate::core::spec::key_spec::{ACCESS, RO};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
-use crate::data::elements::write_element;
+use crate::data::elements::{write_element, write_element_or_null};
 use crate::data::list::{parse_index, resolve_range};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
@@ -106,10 +106,7 @@ fn lindex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         Some(list) => list.get(parse_index(&args[2])?),
         None => None,
     };
-    match element {
-        Some(element) => write_element(cx.reply, element),
-        None => cx.reply.null(),
-    }
+    write_element_or_null(cx.reply, element);
     Ok(())
 }
 

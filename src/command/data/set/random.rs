@@ -8,7 +8,7 @@ use crate::core::spec::flags::{FAST, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, DELETE, RO, RW};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{KEY, edit_error};
-use crate::data::elements::{RandomCount, write_element, write_repeated};
+use crate::data::elements::{RandomCount, write_element, write_element_or_null, write_repeated};
 use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -173,10 +173,7 @@ fn srandmember(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let reply = &mut *cx.reply;
     let rng = &mut cx.worker.rng;
     match count {
-        None => match set.random(rng) {
-            Some(member) => write_element(reply, member),
-            None => reply.null(),
-        },
+        None => write_element_or_null(reply, set.random(rng)),
         Some(RandomCount::Distinct(count)) => {
             reply.array(count.min(set.len()));
             set.sample(count, rng, |member| write_element(reply, member));

@@ -2,7 +2,6 @@
 //! sorted set.
 
 use crate::core::context::Cx;
-use crate::core::options::Options;
 use crate::core::pending_wait::TimeoutReply;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{BLOCKING, FAST, WRITE};
@@ -10,7 +9,7 @@ use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
 use crate::core::spec::rules::{PopRule, TimeoutArg};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
-use crate::data::elements::write_element;
+use crate::data::elements::{parse_pop_count, write_element};
 use crate::data::zset::{notify_removal, parse_at_least};
 use crate::dispatch::wait::{self, WaitRequest};
 use larder_hub::clients::blocked::WaitKind;
@@ -202,21 +201,11 @@ impl<'a> ZmpopRequest<'a> {
             _ => return Err(Error::Syntax),
         };
 
-        let mut count = None;
-        let mut options = Options::new(args.from_index(at + 1));
-        while let Some(name) = options.next_name() {
-            if count.is_some() || name.as_bytes() != b"count" {
-                return Err(Error::Syntax);
-            }
-            let error = Error::Fixed("ERR count should be greater than 0");
-            count = Some(parse_at_least(options.value()?, 1, error)?);
-        }
-
         Ok(Self {
             keys: args.from_index(1),
             key_count,
             end,
-            count: count.unwrap_or(1),
+            count: parse_pop_count(args.from_index(at + 1))?,
         })
     }
 

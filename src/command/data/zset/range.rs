@@ -161,6 +161,23 @@ struct RangePreset {
     stores: bool,
 }
 
+impl RangePreset {
+    const fn forward(by: RangeBy) -> Self {
+        Self {
+            by: Some(by),
+            is_reverse: Some(false),
+            stores: false,
+        }
+    }
+
+    const fn reverse(by: RangeBy) -> Self {
+        Self {
+            is_reverse: Some(true),
+            ..Self::forward(by)
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum RangeSelector<'a> {
     Ranks(i64, i64),
@@ -289,63 +306,23 @@ fn zrange(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn zrevrange(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    reply_range(
-        cx,
-        args,
-        RangePreset {
-            by: Some(RangeBy::Rank),
-            is_reverse: Some(true),
-            stores: false,
-        },
-    )
+    reply_range(cx, args, RangePreset::reverse(RangeBy::Rank))
 }
 
 fn zrangebyscore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    reply_range(
-        cx,
-        args,
-        RangePreset {
-            by: Some(RangeBy::Score),
-            is_reverse: Some(false),
-            stores: false,
-        },
-    )
+    reply_range(cx, args, RangePreset::forward(RangeBy::Score))
 }
 
 fn zrevrangebyscore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    reply_range(
-        cx,
-        args,
-        RangePreset {
-            by: Some(RangeBy::Score),
-            is_reverse: Some(true),
-            stores: false,
-        },
-    )
+    reply_range(cx, args, RangePreset::reverse(RangeBy::Score))
 }
 
 fn zrangebylex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    reply_range(
-        cx,
-        args,
-        RangePreset {
-            by: Some(RangeBy::Lex),
-            is_reverse: Some(false),
-            stores: false,
-        },
-    )
+    reply_range(cx, args, RangePreset::forward(RangeBy::Lex))
 }
 
 fn zrevrangebylex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    reply_range(
-        cx,
-        args,
-        RangePreset {
-            by: Some(RangeBy::Lex),
-            is_reverse: Some(true),
-            stores: false,
-        },
-    )
+    reply_range(cx, args, RangePreset::reverse(RangeBy::Lex))
 }
 
 fn reply_range(cx: &mut Cx<'_>, args: Args<'_>, preset: RangePreset) -> Result<(), Error> {
@@ -426,11 +403,7 @@ mod tests {
 
     #[test]
     fn options_implied_by_the_name_are_errors_in_the_request() {
-        let scores = RangePreset {
-            by: Some(RangeBy::Score),
-            is_reverse: Some(true),
-            stores: false,
-        };
+        let scores = RangePreset::reverse(RangeBy::Score);
         assert_eq!(span("3 (1", scores), Ok(2..4));
         for line in ["1 3 BYSCORE", "1 3 REV", "1 3 LIMIT 1"] {
             assert_eq!(span(line, scores), Err(Error::Syntax), "{line}");

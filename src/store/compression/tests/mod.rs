@@ -12,13 +12,12 @@ use super::sample::{Sample, TRAINING_BYTES};
 use super::training::{DICTIONARY_BYTES, train};
 use super::values::{DetachedValue, Head};
 use super::{Mode, State};
-use crate::db::ExpiryUpdate;
-use crate::db::PlainString;
 use crate::db::collections::EditOutcome;
+use crate::db::{ExpiryUpdate, PlainString};
 use crate::eviction::policy::Policy;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, PendingWork};
 use crate::transfer::tests::{START_MS, keyspace, set};
-use crate::value::hash::{FieldExpiryUpdate, Hash};
+use crate::value::hash::Hash;
 use crate::value::{Thresholds, Value};
 use larder_base::rng::Rng;
 use larder_base::rules::definition::parse_lines;
@@ -382,7 +381,7 @@ fn cache_with_edited_hashes() -> Keyspace {
             for value in [Vec::new(), session(number)] {
                 let found = db.peek(key);
                 let edited = db.edit_value::<Hash, _>(key, found, START_MS, |hash| {
-                    let expiry = FieldExpiryUpdate::Clear;
+                    let expiry = ExpiryUpdate::Clear;
                     hash.set(b"data", &value, expiry, &thresholds, START_MS);
                     EditOutcome::changed(())
                 });

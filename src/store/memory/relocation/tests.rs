@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::RelocationPass;
+use crate::db::ExpiryUpdate;
 use crate::eviction::policy::Policy;
 use crate::key::ShardMap;
 use crate::keyspace::Keyspace;
 use crate::memory::object::{Object, ObjectTable};
-use crate::value::hash::FieldExpiryUpdate;
 use crate::value::list::ListEnd;
 use crate::value::relocator::{Relocator, WalkCursor};
 use crate::value::stream::{ConsumerGroup, Nack, NewId, Stream, StreamId};
@@ -58,9 +58,9 @@ fn edit(value: &mut Value, number: u64, adds: bool) {
     };
     let text = format!("{number:width$}").into_bytes();
     let expiry = if number % 8 == 7 {
-        FieldExpiryUpdate::At(number)
+        ExpiryUpdate::At(number)
     } else {
-        FieldExpiryUpdate::Clear
+        ExpiryUpdate::Clear
     };
     match value {
         Value::Str(string) => *string = text.into(),

@@ -18,7 +18,7 @@ use crate::transfer::incoming::{ApplyError, IncomingSlots};
 use crate::transfer::log::ATOMIC_BATCH_BYTES_MAX;
 use crate::transfer::record::{PART_BYTES, RecordError};
 use crate::transfer::send_buffer::{Piece, SendBuffer};
-use crate::value::hash::{FieldExpiryUpdate, Hash};
+use crate::value::hash::Hash;
 use crate::value::{Thresholds, Value};
 use larder_base::rng::Rng;
 use larder_base::slot::{Slot, slot_in};
@@ -94,7 +94,7 @@ impl Source {
     fn write_all(&self) {
         let mut hash = Hash::default();
         for field in [b"first", b"other"] {
-            let expiry = FieldExpiryUpdate::Clear;
+            let expiry = ExpiryUpdate::Clear;
             hash.set(field, &text(300), expiry, &Thresholds::default(), START_MS);
         }
 

@@ -16,7 +16,7 @@ use crate::transfer::incoming::{ApplyError, IncomingSlots};
 use crate::transfer::log::ATOMIC_BATCH_BYTES_MAX;
 use crate::transfer::record::{BodyKind, EntryMeta, Record, RecordError};
 use crate::transfer::send_buffer::SendBuffer;
-use crate::value::hash::{FieldExpiryUpdate, Hash};
+use crate::value::hash::Hash;
 use crate::value::list::{List, ListEnd};
 use crate::value::set::Set;
 use crate::value::stream::{ConsumerGroup, Nack, NewId, Stream, StreamEntries, StreamId};
@@ -55,9 +55,9 @@ fn large() -> Vec<(Vec<u8>, Value)> {
             &thresholds,
         );
         let expiry = if number % 2 == 0 {
-            FieldExpiryUpdate::At(START_MS + 1_000 + number)
+            ExpiryUpdate::At(START_MS + 1_000 + number)
         } else {
-            FieldExpiryUpdate::Clear
+            ExpiryUpdate::Clear
         };
         hash.set(member.as_bytes(), b"value", expiry, &thresholds, START_MS);
     }
@@ -222,17 +222,11 @@ fn a_clock_difference_does_not_expire_fields() {
     hash.set(
         b"first",
         b"1",
-        FieldExpiryUpdate::At(START_MS + 500),
+        ExpiryUpdate::At(START_MS + 500),
         &thresholds,
         START_MS,
     );
-    hash.set(
-        b"last",
-        b"2",
-        FieldExpiryUpdate::Clear,
-        &thresholds,
-        START_MS,
-    );
+    hash.set(b"last", b"2", ExpiryUpdate::Clear, &thresholds, START_MS);
     let key = source.shard_map().key(&few);
     source
         .lock(key.shard)
@@ -352,13 +346,7 @@ fn parts_out_of_sequence_are_rejected() {
     let mut one = Set::new();
     one.add(b"one", &Thresholds::default());
     let mut field = Hash::new();
-    field.set(
-        b"one",
-        b"1",
-        FieldExpiryUpdate::Clear,
-        &Thresholds::default(),
-        0,
-    );
+    field.set(b"one", b"1", ExpiryUpdate::Clear, &Thresholds::default(), 0);
     let set = bytes_of(one.into_value());
     let hash = bytes_of(field.into_value());
     let meta = |is_first, is_last| EntryMeta {
@@ -494,9 +482,9 @@ pub(crate) fn change_elements(source: &Keyspace, rng: &mut Rng, count: u64) {
                 return hash.remove(&member, START_MS).is_some();
             }
             let expiry = if number.is_multiple_of(3) {
-                FieldExpiryUpdate::At(START_MS + 70_000 + number)
+                ExpiryUpdate::At(START_MS + 70_000 + number)
             } else {
-                FieldExpiryUpdate::Keep
+                ExpiryUpdate::Keep
             };
             hash.set(
                 &member,

@@ -9,7 +9,7 @@ use crate::entry::Metadata;
 use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::transfer::record::PART_BYTES;
-use crate::value::hash::{FieldExpiryUpdate, Hash};
+use crate::value::hash::Hash;
 use crate::value::list::{List, ListEnd};
 use crate::value::set::Set;
 use crate::value::stream::{NewId, Stream, StreamId};
@@ -178,9 +178,9 @@ fn add_element(keyspace: &Keyspace, rng: &mut Rng, now_ms: u64, key: &[u8], valu
         3 => db.edit_value::<Hash, _>(&key, found, now_ms, |hash| {
             let expires_at_ms = now_ms + 1_000_000 + number;
             let expiry = if number.is_multiple_of(5) {
-                FieldExpiryUpdate::At(expires_at_ms)
+                ExpiryUpdate::At(expires_at_ms)
             } else {
-                FieldExpiryUpdate::Clear
+                ExpiryUpdate::Clear
             };
             hash.set(&name, value, expiry, &bounds, now_ms);
             EditOutcome::changed(())

@@ -14,6 +14,7 @@ pub use crate::value::hash::table::{Field, FieldTable};
 
 use super::listpack::{Element, Pack, PackBuf, PackOffset};
 use super::{Collection, PackedEncoding, Thresholds, ValueType};
+use crate::value::ExpiryUpdate;
 use crate::value::dirty_elements::DirtyElements;
 use crate::value::hash_table::element_hash;
 use crate::value::relocator::{Paused, Relocator};
@@ -45,16 +46,6 @@ pub enum HashRef<'a> {
     Table(&'a FieldTable),
 }
 
-/// Effect of setting a field's value on its expiration time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FieldExpiryUpdate {
-    Clear,
-    /// Keeps the present expiration time; a new field gets none.
-    Keep,
-    /// Expires at this Unix time in ms, which must not be 0.
-    At(u64),
-}
-
 impl Default for Hash {
     fn default() -> Self {
         Self::new()
@@ -82,7 +73,7 @@ impl Hash {
         &mut self,
         name: &[u8],
         value: &[u8],
-        expiry: FieldExpiryUpdate,
+        expiry: ExpiryUpdate,
         thresholds: &Thresholds,
         now_ms: u64,
     ) -> bool {
@@ -94,9 +85,9 @@ impl Hash {
             Self::Packed(_) | Self::WithTtl(_) => {
                 self.set_packed(name, value, expiry, thresholds, now_ms)
             }
-            Self::Table(table) => {
-                table.set(name, value, now_ms, |present_ms| expiry.resolve(present_ms))
-            }
+            Self::Table(table) => table.set(name, value, now_ms, |present_ms| {
+                expiry.resolve(|| present_ms)
+            }),
         }
     }
 
@@ -104,11 +95,11 @@ impl Hash {
         &mut self,
         name: &[u8],
         value: &[u8],
-        expiry: FieldExpiryUpdate,
+        expiry: ExpiryUpdate,
         thresholds: &Thresholds,
         now_ms: u64,
     ) -> bool {
-        if matches!(expiry, FieldExpiryUpdate::At(_)) {
+        if matches!(expiry, ExpiryUpdate::At(_)) {
             self.make_with_ttl();
         }
 
@@ -142,7 +133,8 @@ impl Hash {
                 let is_new = place
                     .expires_at_ms
                     .is_some_and(|expires_at_ms| expires_at_ms <= now_ms);
-                let expires_at_ms = expiry.resolve(if is_new { None } else { place.expires_at_ms });
+                let expires_at_ms =
+                    expiry.resolve(|| if is_new { None } else { place.expires_at_ms });
 
                 // The triples are sorted by expiration time, so a field with another time must
                 // move.
@@ -155,7 +147,7 @@ impl Hash {
                 is_new
             }
             (Self::WithTtl(buf), None) => {
-                insert_with_ttl(buf, name, value, expiry.resolve(None));
+                insert_with_ttl(buf, name, value, expiry.resolve(|| None));
                 true
             }
             (Self::Table(_), _) => false,
@@ -382,16 +374,6 @@ impl Collection for Hash {
             HashRef::Packed(_) => "listpack",
             HashRef::WithTtl(_) => "listpackex",
             HashRef::Table(_) => "hashtable",
-        }
-    }
-}
-
-impl FieldExpiryUpdate {
-    fn resolve(self, present_ms: Option<u64>) -> Option<u64> {
-        match self {
-            Self::Clear => None,
-            Self::Keep => present_ms,
-            Self::At(expires_at_ms) => Some(expires_at_ms),
         }
     }
 }

@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::{FieldExpiryUpdate, Hash, HashRef, is_valid};
+use super::{Hash, HashRef, is_valid};
+use crate::value::ExpiryUpdate;
 use crate::value::{Collection, Thresholds};
 use larder_base::rng::Rng;
 
@@ -92,12 +93,9 @@ fn step(hash: &mut Hash, model: &mut Model, rng: &mut Rng, now_ms: u64, names: u
         0..5 => {
             let value = text(rng, 1000, long);
             let (expiry, after_ms) = match rng.below(6) {
-                0 => (FieldExpiryUpdate::At(expires_at_ms), Some(expires_at_ms)),
-                1 => (
-                    FieldExpiryUpdate::Keep,
-                    present.as_ref().and_then(|it| it.1),
-                ),
-                _ => (FieldExpiryUpdate::Clear, None),
+                0 => (ExpiryUpdate::At(expires_at_ms), Some(expires_at_ms)),
+                1 => (ExpiryUpdate::Keep, present.as_ref().and_then(|it| it.1)),
+                _ => (ExpiryUpdate::Clear, None),
             };
             let is_new = hash.set(&name, &value, expiry, &Thresholds::default(), now_ms);
             assert_eq!(is_new, present.is_none());
@@ -191,7 +189,7 @@ fn encodings_change_as_in_redis() {
         hash.set(
             name.as_bytes(),
             value.as_bytes(),
-            FieldExpiryUpdate::Clear,
+            ExpiryUpdate::Clear,
             &thresholds,
             5,
         )
@@ -242,9 +240,9 @@ fn samples_are_uniform_and_distinct() {
         let mut hash = Hash::new();
         for number in 0..size {
             let expiry = if number % 5 == 0 {
-                FieldExpiryUpdate::At(50)
+                ExpiryUpdate::At(50)
             } else {
-                FieldExpiryUpdate::Clear
+                ExpiryUpdate::Clear
             };
             hash.set(
                 format!("f{number}").as_bytes(),
@@ -289,7 +287,7 @@ fn a_large_hash_has_a_small_overhead_per_field() {
         hash.set(
             name.as_bytes(),
             value.as_bytes(),
-            FieldExpiryUpdate::Clear,
+            ExpiryUpdate::Clear,
             &Thresholds::default(),
             1,
         );

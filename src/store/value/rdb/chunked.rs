@@ -9,7 +9,8 @@
 
 use super::write::{FieldLayout, put_element, put_length};
 use super::{Dialect, MalformedValue, decode, kind};
-use crate::value::hash::{FieldExpiryUpdate, HashRef};
+use crate::value::ExpiryUpdate;
+use crate::value::hash::HashRef;
 use crate::value::rdb::list_delta;
 use crate::value::rdb::stream_delta::{self, PartBounds};
 use crate::value::stream::Stream;
@@ -273,7 +274,7 @@ pub(super) fn merge(whole: &mut Value, part: Value, thresholds: &Thresholds) -> 
         }
         (Value::Hash(whole), Value::Hash(part)) => {
             part.as_ref().for_each_field(|name, value, expires_at_ms| {
-                let expiry = expires_at_ms.map_or(FieldExpiryUpdate::Clear, FieldExpiryUpdate::At);
+                let expiry = expires_at_ms.map_or(ExpiryUpdate::Clear, ExpiryUpdate::At);
                 name.with_bytes(|name| {
                     value.with_bytes(|value| whole.set(name, value, expiry, thresholds, 0))
                 });
@@ -287,8 +288,9 @@ pub(super) fn merge(whole: &mut Value, part: Value, thresholds: &Thresholds) -> 
 #[cfg(test)]
 mod tests {
     use super::{PART_BYTES, append_part, apply_delta, encode_part, needs_parts};
+    use crate::value::ExpiryUpdate;
     use crate::value::dirty_elements::Tracker;
-    use crate::value::hash::{FieldExpiryUpdate, Hash};
+    use crate::value::hash::Hash;
     use crate::value::list::{List, ListEnd};
     use crate::value::rdb::{Dialect, decode, encode, encode_delta};
     use crate::value::set::Set;
@@ -315,14 +317,14 @@ mod tests {
             hash.set(
                 name.as_bytes(),
                 &number.to_le_bytes(),
-                FieldExpiryUpdate::Clear,
+                ExpiryUpdate::Clear,
                 &thresholds,
                 0,
             );
             let expiry = if number % 3 == 0 {
-                FieldExpiryUpdate::At(5_000 + number)
+                ExpiryUpdate::At(5_000 + number)
             } else {
-                FieldExpiryUpdate::Clear
+                ExpiryUpdate::Clear
             };
             with_ttl.set(name.as_bytes(), b"v", expiry, &thresholds, 0);
             sorted.add(
@@ -335,7 +337,7 @@ mod tests {
                 long.set(
                     name.as_bytes(),
                     &vec![b'x'; 50_000],
-                    FieldExpiryUpdate::Clear,
+                    ExpiryUpdate::Clear,
                     &thresholds,
                     0,
                 );

@@ -9,8 +9,9 @@
 use super::read::RdbReader;
 use super::write::{put_length, put_string};
 use super::{MalformedValue, decode, kind};
+use crate::value::ExpiryUpdate;
 use crate::value::dirty_elements::TrackerId;
-use crate::value::hash::{FieldExpiryUpdate, Hash};
+use crate::value::hash::Hash;
 use crate::value::rdb::chunked::{BOUNDS, PART_BYTES, PART_ELEMENTS, apply_delta, merge};
 use crate::value::rdb::{list_delta, stream_delta};
 use crate::value::set::Set;
@@ -124,7 +125,7 @@ fn copy_element(
             // At time 0 no field has expired.
             let value = from.get(name, 0)?;
             let expires_at_ms = from.expires_at_ms(name, 0)?;
-            let expiry = expires_at_ms.map_or(FieldExpiryUpdate::Clear, FieldExpiryUpdate::At);
+            let expiry = expires_at_ms.map_or(ExpiryUpdate::Clear, ExpiryUpdate::At);
             value.with_bytes(|value| to.set(name, value, expiry, thresholds, 0));
             Some(value.len())
         }

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 use std::io::{BufRead, BufReader, Read, Take};
 
 use super::{container, kind, lzf, mark, streams, string, ziplist};
-use crate::value::hash::{FieldExpiryUpdate, Hash};
+use crate::value::ExpiryUpdate;
+use crate::value::hash::Hash;
 use crate::value::list::{List, ListEnd};
 use crate::value::listpack::{Element, Pack, PackBuf};
 use crate::value::set::Set;
@@ -513,8 +514,8 @@ fn add_field(
     thresholds: &Thresholds,
 ) -> Result<(), MalformedValue> {
     let expiry = match expires_at_ms {
-        0 => FieldExpiryUpdate::Clear,
-        1..=FIELD_EXPIRY_MAX_MS => FieldExpiryUpdate::At(expires_at_ms),
+        0 => ExpiryUpdate::Clear,
+        1..=FIELD_EXPIRY_MAX_MS => ExpiryUpdate::At(expires_at_ms),
         _ => return Err(MalformedValue),
     };
     // At time 0 no field has expired.

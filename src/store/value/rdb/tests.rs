@@ -2,7 +2,8 @@
 
 use super::read::{MalformedValue, decode};
 use super::{Dialect, encode, version_of};
-use crate::value::hash::{FieldExpiryUpdate, Hash};
+use crate::value::ExpiryUpdate;
+use crate::value::hash::Hash;
 use crate::value::list::{List, ListEnd};
 use crate::value::set::Set;
 use crate::value::zset::{AddOptions, SortedSet};
@@ -77,11 +78,11 @@ fn values(rng: &mut Rng, count: u64) -> Vec<Value> {
         ints.add(number.to_string().as_bytes(), &thresholds);
         let score = [number as f64, -1.5 * number as f64, f64::INFINITY][number as usize % 3];
         sorted.add(&text, score, AddOptions::default(), &thresholds);
-        hash.set(&text, b"value", FieldExpiryUpdate::Clear, &thresholds, 0);
+        hash.set(&text, b"value", ExpiryUpdate::Clear, &thresholds, 0);
         let expiry = if number % 3 == 0 {
-            FieldExpiryUpdate::Clear
+            ExpiryUpdate::Clear
         } else {
-            FieldExpiryUpdate::At(1 + rng.below(1 << 47))
+            ExpiryUpdate::At(1 + rng.below(1 << 47))
         };
         timed.set(&text, &text, expiry, &thresholds, 0);
     }
