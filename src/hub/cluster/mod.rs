@@ -28,7 +28,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::clients::{Client, signal};
@@ -281,7 +280,6 @@ pub struct ClusterHandle {
     copy_progress: Mutex<CopyProgress>,
     /// Clients whose command waits for a paused slot or for a submission, by id.
     clients_awaiting_slots: Mutex<HashMap<u64, Arc<Client>>>,
-    has_resumed: Notify,
     /// Unused databases for which commands wait.
     requested_placements: Mutex<SlotSet>,
     placement_requested: Notify,
@@ -308,7 +306,6 @@ impl ClusterHandle {
             status: RwLock::default(),
             copy_progress: Mutex::default(),
             clients_awaiting_slots: Mutex::default(),
-            has_resumed: Notify::new(),
             requested_placements: Mutex::default(),
             placement_requested: Notify::new(),
             submissions: Mutex::default(),
@@ -377,14 +374,8 @@ impl ClusterHandle {
         self.clients_awaiting_slots.lock().remove(&client.id);
     }
 
-    /// Completes at the next [`Self::wake_waiting_clients`].
-    pub fn resumed(&self) -> Notified<'_> {
-        self.has_resumed.notified()
-    }
-
     /// Wakes all clients that wait for a paused slot, a lease, a submission or their turn to write.
     pub fn wake_waiting_clients(&self) {
-        self.has_resumed.notify_waiters();
         for (_, client) in std::mem::take(&mut *self.clients_awaiting_slots.lock()) {
             client.signal(signal::RESUME);
         }

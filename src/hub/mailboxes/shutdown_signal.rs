@@ -45,10 +45,6 @@ pub struct ShutdownSignal {
 }
 
 impl ShutdownSignal {
-    pub fn new() -> Self {
-        Self::default()
-    }
-
     /// Requests a shutdown. A repeated request can only make it faster. `source` is for the log: a
     /// signal, a client or an error.
     pub fn request(&self, mode: ShutdownMode, source: impl Into<String>) {
@@ -175,7 +171,7 @@ mod tests {
 
     #[test]
     fn a_repeated_request_is_never_slower() {
-        let orders = ShutdownSignal::new();
+        let orders = ShutdownSignal::default();
         assert_eq!(orders.requested(), None);
         orders.request(ShutdownMode::Immediate, "SIGTERM");
         orders.request(ShutdownMode::Graceful, "SIGINT");
@@ -185,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_shutdown_can_be_aborted_until_it_is_committed() {
-        let orders = ShutdownSignal::new();
+        let orders = ShutdownSignal::default();
         assert!(!orders.abort() && !orders.commit());
         orders.request(ShutdownMode::Graceful, "SIGINT");
         assert!(orders.abort());

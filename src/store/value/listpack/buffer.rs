@@ -56,7 +56,7 @@ impl std::fmt::Debug for PackBuf {
 }
 
 /// An encoded element: header, content, and the length that allows reading backwards.
-struct Encoded<'a> {
+pub(super) struct Encoded<'a> {
     front: [u8; FRONT_BYTES_MAX],
     front_len: usize,
     content: &'a [u8],
@@ -66,7 +66,7 @@ struct Encoded<'a> {
 
 impl<'a> Encoded<'a> {
     #[inline]
-    fn of(element: Element<'a>) -> Self {
+    pub(super) fn of(element: Element<'a>) -> Self {
         match element {
             Element::Int(value) => Self::integer(value),
             Element::Bytes(bytes) if bytes.len() <= INTEGER_TEXT_MAX => {
@@ -141,7 +141,7 @@ impl<'a> Encoded<'a> {
     }
 
     #[inline]
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.front_len + self.content.len() + self.back_len
     }
 
@@ -197,11 +197,6 @@ impl Appender<'_> {
         self.buf.append_uncounted(&Encoded::of(element));
         self.added += 1;
     }
-}
-
-/// Length of an element in a listpack, in bytes.
-pub fn encoded_len(element: Element<'_>) -> usize {
-    Encoded::of(element).len()
 }
 
 impl PackBuf {

@@ -12,7 +12,7 @@
 
 mod buffer;
 
-pub use buffer::{Appender, PackBuf, encoded_len};
+pub use buffer::{Appender, PackBuf};
 
 use larder_base::num::{IntegerText, parse_f64, parse_i64};
 

@@ -1,6 +1,7 @@
 //! Listpacks against lists of strings, and against bytes that Redis wrote.
 
-use super::{Element, HEADER_BYTES, Pack, PackBuf, PackOffset, encoded_len};
+use super::buffer::Encoded;
+use super::{Element, HEADER_BYTES, Pack, PackBuf, PackOffset};
 use crate::memory::size_class::size_class;
 use larder_base::rng::Rng;
 
@@ -391,6 +392,6 @@ fn encoded_len_matches_the_encoding() {
     for _ in 0..500 {
         let element = any_element(&mut rng);
         let expected = packed(&[&element]).bytes_len() - HEADER_BYTES - 1;
-        assert_eq!(encoded_len(Element::Bytes(&element)), expected);
+        assert_eq!(Encoded::of(Element::Bytes(&element)).len(), expected);
     }
 }
