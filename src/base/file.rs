@@ -23,6 +23,14 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
+/// Whether an error says that there is no file, because it or its directory does not exist.
+pub fn is_missing(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+    )
+}
+
 fn options(flags: OFlags) -> OpenOptions {
     let mut options = OpenOptions::new();
     options

@@ -213,6 +213,7 @@ pub(super) fn encode_reply(reply: &RaftReply) -> Vec<u8> {
 }
 
 /// Creates a client for each other voter.
+#[derive(Clone)]
 pub(super) struct PeerClientFactory {
     pub transport: Arc<dyn RaftTransport>,
     pub generation: Generation,
@@ -228,28 +229,17 @@ impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
 
     async fn new_client(&mut self, target: NodeId, _node: &EmptyNode) -> PeerClient {
         PeerClient {
-            transport: Arc::clone(&self.transport),
-            generation: self.generation,
-            from: self.from,
+            shared: self.clone(),
             to: target,
-            leader_contacts: Arc::clone(&self.leader_contacts),
-            round_trips: Arc::clone(&self.round_trips),
-            storage: self.storage.clone(),
-            timing: self.timing,
         }
     }
 }
 
 /// Sends Raft requests to one voter.
 pub(super) struct PeerClient {
-    transport: Arc<dyn RaftTransport>,
-    generation: Generation,
-    from: NodeId,
+    /// What the clients of all voters have in common.
+    shared: PeerClientFactory,
     to: NodeId,
-    leader_contacts: Arc<LeaderContacts>,
-    round_trips: Arc<RoundTrips>,
-    storage: RaftStorage,
-    timing: Timing,
 }
 
 type NetworkError = RPCError<TypeConfig>;
@@ -262,8 +252,8 @@ impl PeerClient {
         option: &RPCOption,
     ) -> Result<RaftReply, NetworkError> {
         let message = RaftMessage {
-            generation: self.generation,
-            from: self.from,
+            generation: self.shared.generation,
+            from: self.shared.from,
             to: self.to,
             request,
         };
@@ -276,17 +266,17 @@ impl PeerClient {
         // The next heartbeat waits for this one. So the followers of a leader that gets no answers
         // in time hear it too rarely, and elect another.
         let timeout = write_timeout
-            .unwrap_or(self.timing.node_timeout())
+            .unwrap_or(self.shared.timing.node_timeout())
             .max(option.soft_ttl())
             .max(transmission);
 
         let began = TypeConfig::now();
         let reply =
-            tokio::time::timeout(timeout, self.transport.call(self.to, body, timeout)).await;
+            tokio::time::timeout(timeout, self.shared.transport.call(self.to, body, timeout)).await;
         let Ok(reply) = reply else {
             return Err(Timeout {
                 action: kind,
-                id: self.from,
+                id: self.shared.from,
                 target: self.to,
                 timeout,
             }
@@ -296,7 +286,7 @@ impl PeerClient {
         let answer = reply.map_err(|error| unreachable_error(&error.to_string()))?;
         // The time of a request with a write includes the voter's disk, so it is no round trip.
         if write_timeout.is_none() {
-            self.round_trips.record(self.to, began.elapsed());
+            self.shared.round_trips.record(self.to, began.elapsed());
         }
 
         match postcard::from_bytes(&answer) {
@@ -312,7 +302,7 @@ impl PeerClient {
     /// (rule R17). openraft would adopt it, and lead that term without an election. So it is
     /// replaced by an uncommitted vote for the voter, in the same term.
     fn deposing_vote(&self, higher: Vote) -> Vote {
-        if higher.leader_id.node_id == self.from {
+        if higher.leader_id.node_id == self.shared.from {
             Vote::new(higher.leader_id.term, self.to)
         } else {
             higher
@@ -366,7 +356,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 // Only the voters of the quorum matter. One that refuses may still hear a leader
                 // that has no quorum.
                 if response.vote_granted {
-                    self.leader_contacts
+                    self.shared
+                        .leader_contacts
                         .record_age(Duration::from_nanos(contact_age_ns));
                 }
                 Ok(response)
@@ -380,8 +371,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, NetworkError> {
-        let pause = self.timing.election_timeout_min();
-        if self.storage.has_voted_within(pause) {
+        let pause = self.shared.timing.election_timeout_min();
+        if self.shared.storage.has_voted_within(pause) {
             return Err(unreachable_error(ELECTION_IN_PROGRESS));
         }
         match self

@@ -39,14 +39,7 @@ pub(crate) fn load(hub: &Hub) -> anyhow::Result<()> {
     };
     let bytes = match file::read(&path, FILE_MAX_BYTES) {
         // The start of the node reports a `dir` that is no directory.
-        Err(error)
-            if matches!(
-                error.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-            ) =>
-        {
-            return Ok(());
-        }
+        Err(error) if file::is_missing(&error) => return Ok(()),
         read => read.with_context(|| format!("cannot read {}", path.display()))?,
     };
     let invalid = || {

@@ -56,14 +56,7 @@ pub fn load(hub: &Hub) -> anyhow::Result<()> {
 fn read(path: &Path) -> anyhow::Result<RuleDefinitions> {
     match file::read(path, FILE_MAX_BYTES) {
         // A later step of the start reports a `dir` that is no directory.
-        Err(error)
-            if matches!(
-                error.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-            ) =>
-        {
-            Ok(RuleDefinitions::new())
-        }
+        Err(error) if file::is_missing(&error) => Ok(RuleDefinitions::new()),
         bytes => Ok(definition::parse_lines(&String::from_utf8(bytes?)?)?),
     }
 }

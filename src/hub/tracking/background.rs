@@ -30,10 +30,7 @@ impl Hub {
             usize::try_from(max_keys).unwrap_or(usize::MAX),
             &mut pending,
         );
-        self.with_delivery(now, |delivery| {
-            self.tracking
-                .send_invalidations(&mut pending, None, delivery)
-        });
+        self.send_pending(&mut pending, now);
     }
 
     /// Sends the invalidations of keys that were changed outside of commands. The caller holds no
@@ -42,10 +39,7 @@ impl Hub {
         if self.keyspace.has_modified_keys() {
             let mut pending = PendingInvalidations::default();
             self.tracking.collect_pending(&self.keyspace, &mut pending);
-            self.with_delivery(now, |delivery| {
-                self.tracking
-                    .send_invalidations(&mut pending, None, delivery)
-            });
+            self.send_pending(&mut pending, now);
         }
     }
 
@@ -74,10 +68,7 @@ impl Hub {
             let mut pending = PendingInvalidations::default();
             pending.invalidate_all();
             let now = self.clock.unix_time();
-            self.with_delivery(now, |delivery| {
-                self.tracking
-                    .send_invalidations(&mut pending, None, delivery)
-            });
+            self.send_pending(&mut pending, now);
         }
     }
 
@@ -92,6 +83,12 @@ impl Hub {
     pub fn invalidate_gateway_broadcasts(&self) {
         self.with_delivery(self.clock.unix_time(), |delivery| {
             self.tracking.invalidate_gateway_broadcasts(delivery);
+        });
+    }
+
+    fn send_pending(&self, pending: &mut PendingInvalidations, now: UnixTime) {
+        self.with_delivery(now, |delivery| {
+            self.tracking.send_invalidations(pending, None, delivery)
         });
     }
 

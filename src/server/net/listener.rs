@@ -104,14 +104,7 @@ pub(crate) fn bind(config: &Config) -> anyhow::Result<Vec<BoundListener>> {
             bound.extend(bind_one(address, config.port, backlog)?);
         }
     }
-    if !config.unixsocket.is_empty() {
-        bound.push(bind_unix(
-            Path::new(&config.unixsocket),
-            config.unixsocketperm.0,
-            backlog,
-        )?);
-    }
-    bind_optional_ports(config, &mut bound)?;
+    bind_optional_listeners(config, &mut bound)?;
     if bound.is_empty() {
         bail!(
             "nothing to listen on: set `bind` to an address of this machine, or set `unixsocket`"
@@ -120,9 +113,15 @@ pub(crate) fn bind(config: &Config) -> anyhow::Result<Vec<BoundListener>> {
     Ok(bound)
 }
 
-/// Binds the ports for TLS, for the gateway, for Sentinel clients and for external clients, if
-/// configured, at each address. The port for operators is on loopback only.
-fn bind_optional_ports(config: &Config, bound: &mut Vec<BoundListener>) -> anyhow::Result<()> {
+/// Binds the unix socket, and at each address the ports for TLS, for the gateway, for Sentinel
+/// clients and for external clients, if configured. The port for operators is on loopback only.
+fn bind_optional_listeners(config: &Config, bound: &mut Vec<BoundListener>) -> anyhow::Result<()> {
+    if !config.unixsocket.is_empty() {
+        let path = Path::new(&config.unixsocket);
+        let backlog = config.tcp_backlog as i32;
+        bound.push(bind_unix(path, config.unixsocketperm.0, backlog)?);
+    }
+
     for &address in &config.bind {
         if let Some((listener, local)) = bind_optional_port(address, config.tls_port, config)? {
             bound.push(BoundListener::Tls(listener, local));
@@ -182,14 +181,7 @@ pub(crate) fn rebind(
         )?);
     }
 
-    if !config.unixsocket.is_empty() {
-        bound.push(bind_unix(
-            Path::new(&config.unixsocket),
-            config.unixsocketperm.0,
-            backlog,
-        )?);
-    }
-    bind_optional_ports(config, &mut bound)?;
+    bind_optional_listeners(config, &mut bound)?;
     Ok(bound)
 }
 
