@@ -26,6 +26,9 @@ pub struct NodeProcess {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Occupant {
     Process(NodeProcess),
+    /// The process has answered, but the address is not its own. A load balancer may lead other
+    /// nodes to another process.
+    Forwarded(NodeProcess),
     /// The port is closed, or belongs to no node of this cluster.
     None,
     /// There was no answer: the machine is gone or unreachable, or the process is suspended.

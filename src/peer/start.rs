@@ -362,7 +362,7 @@ async fn start_tasks(
     let context = BootstrapContext {
         node: Arc::clone(&node),
         known_cluster,
-        seeds,
+        seeds: seeds.clone(),
         occupants,
         expected_nodes: config.expected_nodes,
         dir: config.dir,
@@ -370,7 +370,11 @@ async fn start_tasks(
     };
     tokio::spawn(run_bootstrap(hub, context));
     if follows_address {
-        tokio::spawn(advertised_address::track_changes(Arc::clone(&node), net));
+        tokio::spawn(advertised_address::track_changes(
+            Arc::clone(&node),
+            net,
+            seeds,
+        ));
     }
     raft.spawn(follow_cluster(Arc::clone(&node), joined));
     spawn_tasks(&node, requests);

@@ -271,6 +271,11 @@ impl Bootstrap {
         Some(out)
     }
 
+    /// Follows a change of the address that this node announces.
+    pub fn set_address(&mut self, address: SocketAddr) {
+        self.config.address = address;
+    }
+
     /// Evaluates the view. Call it when the view changes, and every [`BootstrapConfig::retry`].
     pub fn tick(&mut self, now: BootTime, view: BootstrapView<'_>) -> Vec<BootstrapAction> {
         let mut out = Vec::new();
@@ -633,7 +638,7 @@ impl Bootstrap {
             .copied()
             .collect();
         let has_majority =
-            durable.len() >= needed && 2 * seeds_among(&durable, &seeds) > seeds.total();
+            durable.len() >= needed && seeds.is_majority(seeds_among(&durable, &seeds));
         if !all_present && !has_majority {
             return;
         }

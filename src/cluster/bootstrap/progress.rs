@@ -66,6 +66,9 @@ impl Bootstrap {
 
         let describe = |address: &SocketAddr| match view.occupants.get(address) {
             Some(Occupant::None) => format!("no node of this cluster listens at {address}"),
+            Some(Occupant::Forwarded(_)) => {
+                format!("{address} is a proxy, and no node announces it")
+            }
             _ => format!("no answer from {address}"),
         };
         let silent = seed

@@ -2,8 +2,12 @@
 //!
 //! A seed is the node that answers at its address, so a node with several addresses counts once. An
 //! address without an answer may be a node that has not started or is cut off, so it counts as a
-//! missing one. The IPv4 and the IPv6 addresses of a name are taken to be the same machines: only
-//! the family with more nodes counts. So each node counts at least as many seeds as there are.
+//! missing one.
+//!
+//! The IPv4 and the IPv6 addresses of a name are usually the same machines, and nodes often listen
+//! in only one family. So no node is missing if the family with more nodes is complete. A majority
+//! must also outnumber the addresses of the other family, because it has fewer than all expected
+//! nodes.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -50,6 +54,8 @@ pub struct SeedNodes {
     pub found: BTreeSet<NodeId>,
     /// The number of further nodes that there may be. A name that has never resolved counts as one.
     pub missing: usize,
+    /// The same if each address without an answer is another node.
+    pub missing_at_most: usize,
 }
 
 impl SeedNodes {
@@ -74,9 +80,16 @@ impl SeedNodes {
             let expected = ipv4.total().max(ipv6.total()).max(1);
             let found = &ipv4.found | &ipv6.found;
             all.missing += expected.saturating_sub(found.len());
+            all.missing_at_most +=
+                ipv4.missing + ipv6.missing + usize::from(seed.addresses.is_empty());
             all.found.extend(found);
         }
         all
+    }
+
+    /// Whether so many of the found nodes are certainly a majority of the seeds.
+    pub fn is_majority(&self, nodes: usize) -> bool {
+        2 * nodes > self.found.len() + self.missing_at_most
     }
 
     /// The number of all seeds, found or missing.

@@ -46,6 +46,8 @@ enum Naming {
     NameForEach,
     /// One name has the aliases of all seeds.
     NameForAll,
+    /// One name has the announced addresses of all seeds.
+    NameForBothFamilies,
 }
 
 /// Further addresses of the node that announces `address`. It listens on the two of IPv4, and not
@@ -53,7 +55,7 @@ enum Naming {
 fn aliases(address: SocketAddr) -> [SocketAddr; 3] {
     let number = match address.ip() {
         IpAddr::V4(ip) => ip.octets()[3],
-        IpAddr::V6(_) => unreachable!("nodes announce addresses of IPv4"),
+        IpAddr::V6(_) => unreachable!("nodes with aliases announce addresses of IPv4"),
     };
     [
         IpAddr::from([10, 1, 0, number]),
@@ -220,7 +222,7 @@ impl World {
     fn seeds(&self, place: usize) -> (Vec<ResolvedSeed>, BTreeMap<SocketAddr, Occupant>) {
         let mut seeds: Vec<ResolvedSeed> = Vec::new();
         for (index, &address) in self.seeds.iter().enumerate() {
-            if index == 0 || self.naming != Naming::NameForAll {
+            if index == 0 || matches!(self.naming, Naming::Addresses | Naming::NameForEach) {
                 seeds.push(ResolvedSeed {
                     name: format!("seed-{index}"),
                     ..ResolvedSeed::default()
@@ -229,7 +231,9 @@ impl World {
             let last = seeds.len() - 1;
             match self.naming {
                 _ if self.hidden[place] >> last & 1 == 1 => {}
-                Naming::Addresses => seeds[last].addresses.push(address),
+                Naming::Addresses | Naming::NameForBothFamilies => {
+                    seeds[last].addresses.push(address)
+                }
                 _ => seeds[last].addresses.extend(aliases(address)),
             }
         }
@@ -237,7 +241,8 @@ impl World {
         let mut occupants = BTreeMap::new();
         for (other, node) in self.nodes.iter().enumerate() {
             let is_linked = self.linked[place][other] && self.linked[other][place];
-            if self.naming != Naming::Addresses && is_linked && node.process.is_some() {
+            let has_aliases = matches!(self.naming, Naming::NameForEach | Naming::NameForAll);
+            if has_aliases && is_linked && node.process.is_some() {
                 let process = Occupant::Process(NodeProcess {
                     id: node.id,
                     incarnation: node.incarnation,
@@ -571,6 +576,25 @@ fn two_halves_create_a_cluster_only_after_the_partition() {
             assert!(world.all_in_one());
         }
     }
+}
+
+/// Each half would be a majority of the expected nodes, and has all addresses of one family.
+#[test]
+fn the_families_of_one_name_may_be_different_machines() {
+    let mut world = World::new(&[true; 4], 3, 3);
+    world.naming = Naming::NameForBothFamilies;
+    for place in [2, 3] {
+        world.nodes[place].address = aliases(address(place))[2];
+        world.seeds[place] = world.nodes[place].address;
+        world.start(place);
+    }
+    world.cut(&[&[0, 1], &[2, 3]]);
+    world.run_ms(2 * millis(MISSING_NODES_TIMEOUT));
+    assert!(world.creations.is_empty());
+
+    world.heal();
+    world.run_ms(5_000);
+    assert!(world.all_in_one());
 }
 
 #[test]

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use tokio::time::timeout;
 
-use crate::gossip::seeds::Seeds;
+use crate::gossip::seeds::{self, Seeds};
 use crate::node::Node;
 use crate::tick;
 use crate::transport::net::Net;
@@ -63,7 +63,7 @@ pub(crate) async fn detect(net: &dyn Net, wildcards: &[IpAddr], mut seeds: Seeds
 
 /// Changes the advertised address when the local one has changed and other nodes are reachable from
 /// it.
-pub(crate) async fn track_changes(node: Arc<Node>, net: Arc<dyn Net>) {
+pub(crate) async fn track_changes(node: Arc<Node>, net: Arc<dyn Net>, seeds: Seeds) {
     // A candidate, and the end of the lease when it was found.
     let mut found: Option<(IpAddr, BootTime)> = None;
     loop {
@@ -73,15 +73,22 @@ pub(crate) async fn track_changes(node: Arc<Node>, net: Arc<dyn Net>) {
         // node's old address, replies to gossip go there, and gossip sees no node until the address
         // is changed.
         let table = node.ownership().table();
-        let others = table
+        let mut others: Vec<SocketAddr> = table
             .members
             .iter()
             .filter(|member| member.id != node.id())
-            .map(|member| member.peer_address);
-        let changed = source_for(&*net, before, others).filter(|ip| *ip != before);
+            .map(|member| member.peer_address)
+            .collect();
+        // The names of the seeds may have resolved only after the start.
+        let is_discovering = !table.cluster.is_bootstrapped();
+        if is_discovering {
+            others.extend(seeds::addresses(&seeds));
+        }
+
+        let changed = source_for(&*net, before, others.into_iter()).filter(|ip| *ip != before);
         found = match (changed, found) {
             (Some(ip), Some((known, since))) if ip == known => {
-                if lease_end > since {
+                if is_discovering || lease_end > since {
                     tracing::warn!("advertised address changed from {before} to {ip}");
                     node.change_address(ip);
                 }

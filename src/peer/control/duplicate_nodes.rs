@@ -55,10 +55,12 @@ async fn succession(node: &Node, member: &Member, process: NodeProcess) -> Succe
     match node.rpc().pool().identify(member.peer_address).await {
         // It need not be the member: the table of a copy is older than the last restart of its
         // original.
-        Occupant::Process(found) if found.id == process.id && found != process => {
+        Occupant::Process(found) | Occupant::Forwarded(found)
+            if found.id == process.id && found != process =>
+        {
             Succession::DuplicateNode
         }
-        Occupant::Process(_) | Occupant::None => Succession::Successor,
+        Occupant::Process(_) | Occupant::Forwarded(_) | Occupant::None => Succession::Successor,
         Occupant::Unknown => Succession::Unknown,
     }
 }

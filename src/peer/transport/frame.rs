@@ -98,7 +98,8 @@ pub struct PeerHello {
     /// Not bootstrapped while the node belongs to no cluster.
     pub cluster: ClusterId,
     pub peer_addr: SocketAddr,
-    /// The address that the initiator connected to. The responder sends its own address.
+    /// The address that the initiator connected to. The responder sends its own address, or
+    /// repeats one with [`IDENTIFY_PORT`] if its machine has that.
     pub dialed_addr: SocketAddr,
     pub cluster_name: String,
 }

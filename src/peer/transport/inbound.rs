@@ -175,12 +175,15 @@ async fn accept_handshake(
 
     let mut identity = inner.identity.clone();
     let own = identity.borrow_and_update().clone();
+    let asked = peer.dialed_addr;
+    let is_own = asked.port() == IDENTIFY_PORT && inner.net.is_local(asked.ip());
+    let address = if is_own { asked } else { own.peer_addr };
     // Rejected peers get the hello, too, so that they can report the reason.
     sender
         .send(
             MessageKind::Hello,
             0,
-            &own.hello(peer.class, own.peer_addr).encode(),
+            &own.hello(peer.class, address).encode(),
         )
         .await?;
     sender.flush().await?;

@@ -68,6 +68,12 @@ pub trait Net: Send + Sync + 'static {
 
     /// Returns the local address of the route to `to`, if there is a route. Sends nothing.
     fn local_ip_for(&self, to: SocketAddr) -> Option<IpAddr>;
+
+    /// Whether this machine has an address.
+    fn is_local(&self, ip: IpAddr) -> bool {
+        // The port does not matter for a route.
+        ip.is_loopback() || self.local_ip_for(SocketAddr::new(ip, 9)) == Some(ip)
+    }
 }
 
 /// The TCP stack of the operating system.

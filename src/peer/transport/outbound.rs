@@ -226,14 +226,20 @@ pub(crate) async fn identify(inner: &Arc<PoolState>, to: SocketAddr) -> Occupant
         SocketAddr::new(to.ip(), IDENTIFY_PORT),
         LinkClass::Control,
     );
+    let answer = |process, has_address| match has_address {
+        true => Occupant::Process(process),
+        false => Occupant::Forwarded(process),
+    };
     match timeout(IDENTIFY_HANDSHAKE, greeting).await {
-        Ok(Ok(connection)) => Occupant::Process(connection.peer.process()),
+        Ok(Ok(OutboundConnection { peer, .. })) => {
+            answer(peer.process(), peer.dialed_addr.ip() == to.ip())
+        }
         Ok(Err(DisconnectReason::PeerError(PeerError::SelfConnection))) => {
-            let own = inner.identity.borrow();
-            Occupant::Process(NodeProcess {
-                id: own.node_id,
-                incarnation: own.incarnation,
-            })
+            let own = inner.identity.borrow().hello(LinkClass::Control, to);
+            answer(
+                own.process(),
+                own.peer_addr == to || inner.net.is_local(to.ip()),
+            )
         }
         Ok(Err(DisconnectReason::PeerError(
             PeerError::UnknownProtocol

@@ -45,13 +45,12 @@ pub enum Rule {
     AskTheDisk,
 }
 
-/// The names in the list of seeds. Each node has an address of IPv4, and one of IPv6 at which only
-/// the first node answers.
+/// The names in the list of seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Names {
     /// A node answers only those to which it has promised.
     OneForAll,
-    /// Each node has a second address of IPv4, and answers all others.
+    /// Each node also has an address of IPv6, and answers all others.
     OneForEach,
     /// The same, but each node fails to resolve that of the next one.
     NextUnresolved,
@@ -144,8 +143,8 @@ impl ColdStart {
         let nodes = self.durable.len();
         let is_shared = self.names == Names::OneForAll;
         let mut ips: Vec<IpAddr> = vec![[10, 0, 0, 1].into(), [1_u16; 8].into()];
-        if !is_shared {
-            ips.push([10, 1, 0, 1].into());
+        if is_shared {
+            ips.pop();
         }
 
         let mut seeds = vec![ResolvedSeed::default()];
@@ -164,7 +163,7 @@ impl ColdStart {
         let node_at = |address: SocketAddr| {
             let other = usize::from(address.port());
             let answers = !is_shared || promised.iter().any(|promise| promise.0 == other);
-            (answers && (address.is_ipv4() || other == 0)).then(|| id(other))
+            answers.then(|| id(other))
         };
         if !self.keeps(Rule::CountUnresolved) {
             seeds.retain(|seed| !seed.addresses.is_empty());
@@ -184,13 +183,9 @@ impl ColdStart {
         let lasting = promised.iter().filter(|(_, lasting)| *lasting);
         let is_seed = |(other, _): &&(usize, bool)| seeds.found.contains(&id(*other));
         let seeds_lasting = lasting.clone().filter(is_seed).count();
-        let seeds_needed = if self.keeps(Rule::SeedsMajority) {
-            majority(seeds.total())
-        } else {
-            0
-        };
+        let has_seeds = seeds.is_majority(seeds_lasting) || !self.keeps(Rule::SeedsMajority);
         promised.iter().filter(is_seed).count() == seeds.total() && promised.len() >= self.expect
-            || lasting.count() >= majority(self.expect) && seeds_lasting >= seeds_needed
+            || lasting.count() >= majority(self.expect) && has_seeds
     }
 
     /// Whether a promise of this node counts for a majority.

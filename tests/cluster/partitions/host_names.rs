@@ -229,6 +229,30 @@ fn the_status_says_why_no_cluster_forms() {
     );
 }
 
+/// A balancer that led some nodes to one seed, and the rest to another, would give two clusters.
+#[test]
+#[ignore = "nightly"]
+fn the_address_of_a_load_balancer_is_no_node() {
+    let Some(hosts) =
+        Hosts::new().filter(|_| tool::is_installed("iptables-legacy", &["--version"]))
+    else {
+        return;
+    };
+    let mut cluster = hosts.prepare(&["--cluster-seeds", "10.77.0.100"], "127.0.1.1");
+    for node in [0, 1] {
+        let target = cluster.address(node).ip();
+        let rule = format!("-t nat -A OUTPUT -d 10.77.0.100 -j DNAT --to-destination {target}");
+        let mut iptables = hosts.network.command(node, "iptables-legacy");
+        let added = tool::run(iptables.args(rule.split(' ')), b"");
+        assert!(added.status.success(), "{}", added.all());
+        cluster.run(node, 1);
+    }
+
+    for node in [0, 1] {
+        hosts.wait_for_reason(&cluster, node, "10.77.0.100:16379 is a proxy");
+    }
+}
+
 #[test]
 #[ignore = "nightly"]
 fn a_name_is_tried_until_it_resolves() {
@@ -237,13 +261,18 @@ fn a_name_is_tried_until_it_resolves() {
     };
     // Now each query is refused at once.
     hosts.name_servers.clear();
-    let cluster = hosts.start(&["--cluster-seeds", "host-0 host-1 late"], "127.0.1.1");
+    // Without a seed's address, the nodes begin with that of their default route.
+    let cluster = hosts.start(&["--cluster-seeds", "late", "--bind", "*"], "127.0.1.1");
     hosts.wait_for_reason(&cluster, 0, "cannot resolve the seed late:16379: ");
 
     for node in 0..HOSTS {
         let path = cluster.etc(node).join("hosts");
         let names = fs::read_to_string(&path).expect("a file");
-        fs::write(path, names + "10.77.0.3 late\n").expect("a file");
+        fs::write(
+            path,
+            names + "10.77.0.1 late\n10.77.0.2 late\n10.77.0.3 late\n",
+        )
+        .expect("a file");
     }
     cluster.wait_ok();
 }

@@ -123,6 +123,7 @@ pub(crate) async fn run(mut context: BootstrapContext) -> Result<(), BootstrapEr
         // Read after the wait, during which seeds may have resolved and nodes may have appeared.
         let observed = observe(&context);
         let view = observed.view();
+        bootstrap_state.set_address(node.local().peer_address());
 
         let mut actions = match received {
             Ok(Some((from, message))) => bootstrap_state.receive(node.now(), view, from, message),

@@ -59,5 +59,5 @@ fn is_own_alias(node: &Node, net: &dyn Net, seeds: &Seeds, address: SocketAddr) 
         seed.addresses.contains(&address)
             && seed.name.split(['.', ':']).next() == machine.split('.').next()
     });
-    address.ip().is_loopback() || is_of_own_name && net.local_ip_for(address) == Some(address.ip())
+    address.ip().is_loopback() || is_of_own_name && net.is_local(address.ip())
 }
