@@ -7,7 +7,7 @@ use support::data::{fill_strings, info, larder, start_loaded};
 use support::documents::{count, noise};
 use support::files::directory;
 use support::limits::{MEGABYTE, peak_bytes};
-use support::server::Server;
+use support::server::{Server, wait_until};
 
 const ELEMENT_BYTES: usize = 1_000;
 const ELEMENTS: usize = 40_000;
@@ -180,4 +180,28 @@ fn flushes_of_one_database_fail_no_snapshot_and_no_export() {
         .connect()
         .line("LLEN {a}jobs");
     assert_eq!(length.integer(), ELEMENTS as i64);
+}
+
+#[test]
+fn a_flush_during_a_snapshot_does_not_copy_the_key() {
+    for flush in [r#"EVAL "return redis.call('FLUSHALL')" 0"#, "FLUSHALL"] {
+        let (_dir, dir) = directory();
+        let server = start_loaded(&["--dir", &dir, "--save-max-rate", "10mb"]);
+        let mut client = server.connect();
+        client.check("SELECT 1", "OK");
+        fill(&mut client, "RPUSH jobs");
+        let max_bytes = peak_bytes(server.pid()) + SLACK_BYTES;
+
+        assert!(!client.line("BGSAVE").is_error());
+        wait_until("the snapshot has begun the key", || {
+            let file = fs::metadata(format!("{dir}/dump.rdb.tmp"));
+            file.is_ok_and(|file| file.len() > MEGABYTE as u64)
+                || info(&mut client, "rdb_saves") == "1"
+        });
+        server.connect().check(flush, "OK");
+        wait_until("the snapshot has ended", || {
+            info(&mut client, "rdb_saves") == "1"
+        });
+        assert!(peak_bytes(server.pid()) <= max_bytes, "{flush}");
+    }
 }

@@ -146,11 +146,9 @@ fn waits_for_snapshot(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> bool
         return false;
     };
     let lock = || hub.keyspace.lock(hub.keyspace.shard_map().shard_of(open));
-    // A write without keys, such as FLUSHDB, may concern any of them.
+    // A write without keys, such as FLUSHALL, may concern any of them.
     if spec.has(WRITE) && !spec.has_keys() {
-        return lock()
-            .existing_db_mut(db)
-            .is_some_and(|db| db.delays_flush());
+        return lock().dbs().any(|(_, db)| db.delays_flush());
     }
     any_key(hub, db, spec, args, |key| {
         key.slot == open

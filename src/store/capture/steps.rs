@@ -28,6 +28,9 @@ pub(super) enum SlotProgress {
     Done,
 }
 
+/// Most bytes of a begun record that are kept when its key is flushed.
+const FLUSHED_REST_MAX_BYTES: usize = 1 << 20;
+
 impl OpenSlot {
     /// Saves the old state of a key that is about to change, if the snapshot still needs it. A new
     /// key has no `handle`.
@@ -37,7 +40,7 @@ impl OpenSlot {
             return;
         }
         if handle.is_some_and(|handle| self.is_current(table.key(handle))) {
-            self.complete_record(table);
+            self.complete_record(table, usize::MAX);
         } else if self.needs(hashed.hash) {
             // The bound is checked before the value is added, so one value of any size can be
             // saved.
@@ -57,17 +60,19 @@ impl OpenSlot {
         }
     }
 
-    /// Encodes the rest of the incomplete record, if there is one. Its beginning is written
-    /// already, so the rest must come before all preserved keys.
-    fn complete_record(&mut self, table: &EntryTable) {
+    /// Encodes the rest of the incomplete record, if there is one, up to about `max_bytes`. Its
+    /// beginning is written already, so the rest must come before all preserved keys.
+    fn complete_record(&mut self, table: &EntryTable, max_bytes: usize) {
         let mut rest = std::mem::take(&mut self.rest);
-        while self.continue_record(table, &mut rest) {}
+        while rest.bytes() <= max_bytes && self.continue_record(table, &mut rest) {}
         self.rest = rest;
     }
 
-    /// Leaves out the keys that the walk has not reached, because their database is flushed.
+    /// Leaves out the keys that the walk has not reached, because their database is flushed. Only a
+    /// script's flush cannot wait for a long record. The snapshot then starts over, because the
+    /// rest of that record might not fit into the memory.
     pub(crate) fn end_early(&mut self, table: &EntryTable) {
-        self.complete_record(table);
+        self.complete_record(table, FLUSHED_REST_MAX_BYTES);
         self.next_hash = None;
     }
 

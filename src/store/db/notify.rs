@@ -117,9 +117,10 @@ impl Db {
     }
 
     /// As [`Self::delays_write`], for a write of all keys.
-    pub fn delays_flush(&mut self) -> bool {
+    pub fn delays_flush(&self) -> bool {
         self.observers
-            .open_slot_mut()
+            .get()
+            .and_then(|observers| observers.open_slot.as_deref())
             .is_some_and(|open| open.is_in_record())
     }
 
