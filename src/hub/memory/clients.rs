@@ -33,7 +33,8 @@ use larder_config::buffer_limits::{ClientsLimit, ScriptsLimit};
 
 /// In the order of eviction, the buffers of a client count once more for each such time without
 /// traffic. Otherwise many stalled clients would stay, and each larger request would be closed.
-const STALL_MS: i64 = 100;
+/// A slow reader seems idle for about as long, while it empties the kernel's buffer.
+const STALL_MS: i64 = 1_000;
 
 /// The present bounds for clients, in bytes.
 #[derive(Clone, Copy, Debug)]
