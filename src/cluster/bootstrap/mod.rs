@@ -104,17 +104,17 @@ pub struct BootstrapPeer {
 }
 
 /// Other nodes and seeds, as this node sees them now.
-#[derive(Clone, Copy, Debug)]
-pub struct BootstrapView<'a> {
+#[derive(Clone, Debug)]
+pub struct BootstrapView {
     /// Live nodes with the same cluster name.
-    pub peers: &'a [BootstrapPeer],
+    pub peers: Vec<BootstrapPeer>,
     /// If there is none, this node is the only seed.
-    pub seeds: &'a [ResolvedSeed],
+    pub seeds: Vec<ResolvedSeed>,
     /// The last answers from the addresses of the seeds and the peers.
-    pub occupants: &'a BTreeMap<SocketAddr, Occupant>,
+    pub occupants: BTreeMap<SocketAddr, Occupant>,
 }
 
-impl BootstrapView<'_> {
+impl BootstrapView {
     /// Whether the name of a seed has never resolved.
     fn has_unresolved_name(&self) -> bool {
         self.seeds.iter().any(|seed| seed.addresses.is_empty())
@@ -250,10 +250,7 @@ impl Bootstrap {
     /// state: another process has the address of each. Returns `None` if the creation can still
     /// succeed. Otherwise the caller must first discard the Raft state of that creation, then
     /// execute the actions and continue with [`Self::tick`].
-    pub fn abort_if_voters_lost(
-        &mut self,
-        view: BootstrapView<'_>,
-    ) -> Option<Vec<BootstrapAction>> {
+    pub fn abort_if_voters_lost(&mut self, view: &BootstrapView) -> Option<Vec<BootstrapAction>> {
         let is_gone = |&&Supporter { id, address, .. }: &&Supporter| {
             let is_seen = id == self.config.id || view.peers.iter().any(|peer| peer.id == id);
             !is_seen && view.peers.iter().any(|peer| peer.address == address)
@@ -277,7 +274,7 @@ impl Bootstrap {
     }
 
     /// Evaluates the view. Call it when the view changes, and every [`BootstrapConfig::retry`].
-    pub fn tick(&mut self, now: BootTime, view: BootstrapView<'_>) -> Vec<BootstrapAction> {
+    pub fn tick(&mut self, now: BootTime, view: &BootstrapView) -> Vec<BootstrapAction> {
         let mut out = Vec::new();
         if self.done {
             return out;
@@ -304,7 +301,7 @@ impl Bootstrap {
     pub fn receive(
         &mut self,
         now: BootTime,
-        view: BootstrapView<'_>,
+        view: &BootstrapView,
         from: SenderIdentity,
         message: BootstrapMessage,
     ) -> Vec<BootstrapAction> {
@@ -369,7 +366,7 @@ impl Bootstrap {
 
     /// The node that answers at an address, or else the one that announces it. A node behind a NAT
     /// may not reach its own address.
-    fn node_at(&self, view: BootstrapView<'_>, address: SocketAddr) -> Option<NodeId> {
+    fn node_at(&self, view: &BootstrapView, address: SocketAddr) -> Option<NodeId> {
         if let Some(Occupant::Process(process)) = view.occupants.get(&address) {
             return Some(process.id);
         }
@@ -381,8 +378,8 @@ impl Bootstrap {
         Some(there.max_by_key(|peer| peer.incarnation)?.id)
     }
 
-    fn seeds(&self, view: BootstrapView<'_>) -> SeedNodes {
-        let mut seeds = SeedNodes::count(view.seeds, |address| self.node_at(view, address));
+    fn seeds(&self, view: &BootstrapView) -> SeedNodes {
+        let mut seeds = SeedNodes::count(&view.seeds, |address| self.node_at(view, address));
         if view.seeds.is_empty() {
             seeds.found.insert(self.config.id);
         }
@@ -390,7 +387,7 @@ impl Bootstrap {
     }
 
     /// Whether this node is a seed and no seed with a lower id is visible.
-    fn is_lowest_seed(&self, view: BootstrapView<'_>) -> bool {
+    fn is_lowest_seed(&self, view: &BootstrapView) -> bool {
         let seeds = self.seeds(view).found;
         let lower = |peer: &BootstrapPeer| peer.id < self.config.id && seeds.contains(&peer.id);
         seeds.contains(&self.config.id) && !view.peers.iter().any(lower)
@@ -439,7 +436,7 @@ impl Bootstrap {
 
     /// Ends the round, so that its promises never count, and releases them. A node that this
     /// message does not reach repeats its promise and is released then.
-    fn abort_round(&mut self, view: BootstrapView<'_>, out: &mut Vec<BootstrapAction>) {
+    fn abort_round(&mut self, view: &BootstrapView, out: &mut Vec<BootstrapAction>) {
         let Some(promises) = self.promises.take() else {
             return;
         };
@@ -464,7 +461,7 @@ impl Bootstrap {
     fn handle_request(
         &mut self,
         now: BootTime,
-        view: BootstrapView<'_>,
+        view: &BootstrapView,
         request: Promise,
         out: &mut Vec<BootstrapAction>,
     ) {
@@ -516,7 +513,7 @@ impl Bootstrap {
     fn release_if_proposer_lost(
         &mut self,
         now: BootTime,
-        view: BootstrapView<'_>,
+        view: &BootstrapView,
         out: &mut Vec<BootstrapAction>,
     ) {
         let Some(promise) = self.persisted.promise else {
@@ -546,7 +543,7 @@ impl Bootstrap {
 
     /// Repeats unanswered messages. A proposer asks the nodes that have not promised. Other nodes
     /// repeat their promise, to learn whether it still counts.
-    fn resend(&mut self, now: BootTime, view: BootstrapView<'_>, out: &mut Vec<BootstrapAction>) {
+    fn resend(&mut self, now: BootTime, view: &BootstrapView, out: &mut Vec<BootstrapAction>) {
         if now < self.retry_at {
             return;
         }
@@ -580,7 +577,7 @@ impl Bootstrap {
     }
 
     /// Time after the start before which this node must not create a cluster.
-    fn bootstrap_delay(&self, view: BootstrapView<'_>) -> Duration {
+    fn bootstrap_delay(&self, view: &BootstrapView) -> Duration {
         let is_alone = view.seeds.is_empty() && view.peers.is_empty();
         if view.has_unresolved_name() {
             self.config.missing_nodes_timeout
@@ -594,7 +591,7 @@ impl Bootstrap {
     fn bootstrap_if_ready(
         &mut self,
         now: BootTime,
-        view: BootstrapView<'_>,
+        view: &BootstrapView,
         out: &mut Vec<BootstrapAction>,
     ) {
         let Some(promises) = &self.promises else {
@@ -681,7 +678,7 @@ fn seeds_among(nodes: &[Supporter], seeds: &SeedNodes) -> usize {
 }
 
 /// Existing cluster with the most visible members; ties go to the lowest id.
-pub fn find_cluster(view: BootstrapView<'_>) -> Option<ClusterId> {
+pub fn find_cluster(view: &BootstrapView) -> Option<ClusterId> {
     let mut members: BTreeMap<u128, usize> = BTreeMap::new();
     for cluster in view
         .peers

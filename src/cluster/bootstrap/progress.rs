@@ -9,11 +9,11 @@ use crate::id::Occupant;
 
 impl Bootstrap {
     /// Describes in one line what the bootstrap is waiting for.
-    pub fn describe_progress(&self, view: BootstrapView<'_>) -> String {
+    pub fn describe_progress(&self, view: &BootstrapView) -> String {
         let expected = self.config.expected_nodes.max(1);
         let mut parts = vec![format!("{} of {expected} nodes seen", view.peers.len() + 1)];
 
-        for seed in view.seeds {
+        for seed in &view.seeds {
             parts.extend(self.describe_missing(view, seed));
         }
         let seeds = self.seeds(view);
@@ -29,7 +29,7 @@ impl Bootstrap {
                 self.config.address
             ));
         }
-        for peer in view.peers {
+        for peer in &view.peers {
             match view.occupants.get(&peer.address) {
                 Some(Occupant::Process(process)) if process.id == peer.id => {}
                 Some(_) => parts.push(format!(
@@ -55,7 +55,7 @@ impl Bootstrap {
     }
 
     /// The reason why a seed lacks a node; `None` if it lacks none.
-    fn describe_missing(&self, view: BootstrapView<'_>, seed: &ResolvedSeed) -> Option<String> {
+    fn describe_missing(&self, view: &BootstrapView, seed: &ResolvedSeed) -> Option<String> {
         let node_at = |address| self.node_at(view, address);
         if SeedNodes::count(slice::from_ref(seed), node_at).missing == 0 {
             return None;

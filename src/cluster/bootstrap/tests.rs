@@ -219,7 +219,7 @@ impl World {
     }
 
     /// The seeds as the node has resolved them, and the nodes that answer it at their aliases.
-    fn seeds(&self, place: usize) -> (Vec<ResolvedSeed>, BTreeMap<SocketAddr, Occupant>) {
+    fn view(&self, place: usize) -> BootstrapView {
         let mut seeds: Vec<ResolvedSeed> = Vec::new();
         for (index, &address) in self.seeds.iter().enumerate() {
             if index == 0 || matches!(self.naming, Naming::Addresses | Naming::NameForEach) {
@@ -251,21 +251,19 @@ impl World {
                 occupants.extend(aliases(node.address).into_iter().zip(answers));
             }
         }
-        (seeds, occupants)
+        BootstrapView {
+            peers: self.peers(place),
+            seeds,
+            occupants,
+        }
     }
 
     fn describe_progress(&self, place: usize) -> String {
-        let peers = self.peers(place);
-        let (seeds, occupants) = self.seeds(place);
         let process = self.nodes[place]
             .process
             .as_ref()
             .expect("a running process");
-        process.describe_progress(BootstrapView {
-            peers: &peers,
-            seeds: &seeds,
-            occupants: &occupants,
-        })
+        process.describe_progress(&self.view(place))
     }
 
     fn execute(&mut self, place: usize, outputs: Vec<BootstrapAction>) {
@@ -368,13 +366,7 @@ impl World {
 
     /// Continues a creation until its proposer knows the cluster.
     fn continue_creation(&mut self, place: usize) {
-        let peers = self.peers(place);
-        let (seeds, occupants) = self.seeds(place);
-        let view = BootstrapView {
-            peers: &peers,
-            seeds: &seeds,
-            occupants: &occupants,
-        };
+        let view = &self.view(place);
         let node = &mut self.nodes[place];
         if let Some(cluster) = super::find_cluster(view) {
             node.cluster = Some(cluster);
@@ -426,15 +418,9 @@ impl World {
     fn with(
         &mut self,
         place: usize,
-        act: impl FnOnce(&mut Bootstrap, BootTime, BootstrapView<'_>) -> Vec<BootstrapAction>,
+        act: impl FnOnce(&mut Bootstrap, BootTime, &BootstrapView) -> Vec<BootstrapAction>,
     ) {
-        let peers = self.peers(place);
-        let (seeds, occupants) = self.seeds(place);
-        let view = BootstrapView {
-            peers: &peers,
-            seeds: &seeds,
-            occupants: &occupants,
-        };
+        let view = &self.view(place);
         let now = self.now;
         // A member does not bootstrap, nor does a process that finds its cluster in the data
         // directory.

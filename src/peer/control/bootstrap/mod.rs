@@ -9,9 +9,7 @@
 pub(crate) mod files;
 pub(crate) mod occupants;
 
-use std::collections::BTreeMap;
 use std::error::Error;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +34,7 @@ use larder_cluster::bootstrap::{
     self, Bootstrap, BootstrapAction, BootstrapMessage, BootstrapView, DISCOVERY,
     MISSING_NODES_TIMEOUT, RETRY, SenderIdentity, find_cluster,
 };
-use larder_cluster::id::{ClusterId, NodeId, NodeProcess, Occupant};
+use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder_cluster::slot_table::{ChangeError, ClientAddress, Member, TableChange, TableVersion};
 use larder_raft::ConsensusError;
 
@@ -121,8 +119,7 @@ pub(crate) async fn run(mut context: BootstrapContext) -> Result<(), BootstrapEr
     while !node.ownership().table().cluster.is_bootstrapped() {
         let received = timeout(TICK, context.messages.recv()).await;
         // Read after the wait, during which seeds may have resolved and nodes may have appeared.
-        let observed = observe(&context);
-        let view = observed.view();
+        let view = &observe(&context);
         bootstrap_state.set_address(node.local().peer_address());
 
         let mut actions = match received {
@@ -254,8 +251,7 @@ async fn create_cluster(
             }
         }
 
-        let observed = observe(context);
-        let view = observed.view();
+        let view = &observe(context);
         if let Some(cluster) = find_cluster(view) {
             // The voters have committed the bootstrap, and this node did not hear of it.
             join_cluster(context, cluster).await;
@@ -359,24 +355,7 @@ fn to_member(peer: &PeerMetadata) -> Member {
     }
 }
 
-/// Owned data of a [`BootstrapView`].
-struct ObservedNodes {
-    peers: Vec<bootstrap::BootstrapPeer>,
-    seeds: Vec<ResolvedSeed>,
-    occupants: BTreeMap<SocketAddr, Occupant>,
-}
-
-impl ObservedNodes {
-    fn view(&self) -> BootstrapView<'_> {
-        BootstrapView {
-            peers: &self.peers,
-            seeds: &self.seeds,
-            occupants: &self.occupants,
-        }
-    }
-}
-
-fn observe(context: &BootstrapContext) -> ObservedNodes {
+fn observe(context: &BootstrapContext) -> BootstrapView {
     let node = &context.node;
     let view = node.gossip().view().borrow().clone();
     let peer = |peer: &PeerMetadata| bootstrap::BootstrapPeer {
@@ -396,7 +375,7 @@ fn observe(context: &BootstrapContext) -> ObservedNodes {
         .map(peer)
         .collect();
 
-    ObservedNodes {
+    BootstrapView {
         peers,
         seeds: context.seeds.borrow().clone(),
         occupants: context.occupants.borrow().clone(),
