@@ -110,6 +110,9 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
 
     let node = if config.is_clustered() {
         let saved = snapshot.as_ref().and_then(|snapshot| snapshot.node(&hub));
+        if let Some(saved) = &saved {
+            saved.table.check_spread(config.spread_database())?;
+        }
         let reports =
             saved.and_then(|saved| ProgressReports::of_load(&hub, server.local_addrs(), saved));
         let restored = restart::load(&hub, snapshot)?;
@@ -268,7 +271,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
     let config = store.load();
     let layout = ShardMap::new(config.shard_count().ilog2());
     let layout = if config.is_clustered() {
-        layout.with_databases()
+        layout.with_databases(config.spread_database())
     } else {
         layout
     };

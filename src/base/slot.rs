@@ -1,15 +1,19 @@
 //! Hash slots of Redis Cluster: CRC16 (XMODEM) of a key's hash tag, modulo 16384. Shards, slot
 //! ownership and multi-key commands depend on this rule, so it must equal Redis's exactly.
 //!
-//! In a cluster, only database 0 is spread over the hash slots. Each other database is one
-//! *database slot*.
+//! In a cluster, only the [`SpreadDatabase`] has hash slots. Each other database is *whole*: it is
+//! one *database slot*, and so lives on one node.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
 
 use crate::limits::DATABASES_MAX;
 
 /// Number of hash slots; fixed by the cluster protocol.
 pub const SLOT_COUNT: usize = 16_384;
 
-/// Number of all slots: the hash slots, and behind them those of the databases 1 to 15.
+/// Number of all slots: the hash slots, and behind them those of the whole databases.
 pub const ALL_SLOTS_COUNT: usize = SLOT_COUNT + DATABASES_MAX - 1;
 
 const _: () = assert!(
@@ -34,28 +38,68 @@ impl Slot {
         }
     }
 
-    /// The slot of a database from 1 to 15; `None` for any other number.
-    pub const fn of_database(db: usize) -> Option<Self> {
-        if db > 0 && db < DATABASES_MAX {
-            Some(Self((SLOT_COUNT - 1 + db) as u16))
-        } else {
-            None
-        }
-    }
-
-    /// The slot's number: `0..16384` for a hash slot, and 16383 + n for database n.
+    /// The slot's number: `0..16384` for a hash slot, and a higher one for a database slot.
     pub const fn number(self) -> u16 {
         self.0
     }
 
-    /// Whether the slot is a part of database 0.
+    /// Whether the slot is a part of the spread database.
     pub const fn is_hash_slot(self) -> bool {
         (self.0 as usize) < SLOT_COUNT
     }
+}
 
-    /// The database that has the slot's keys in a cluster: 0 for a hash slot.
-    pub const fn database(self) -> usize {
-        (self.0 as usize).saturating_sub(SLOT_COUNT - 1)
+/// The one database of a cluster that is spread over the hash slots: `cluster-spread-database`.
+///
+/// A database has the same number in requests, in the store and in files. Only its slots depend on
+/// this value, and only these methods convert between the two.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpreadDatabase(u8);
+
+impl SpreadDatabase {
+    /// The database with this number; `None` from [`DATABASES_MAX`] on.
+    pub fn new(db: u64) -> Option<Self> {
+        (db < DATABASES_MAX as u64).then_some(Self(db as u8))
+    }
+
+    /// The number of the database.
+    #[inline]
+    pub fn number(self) -> usize {
+        usize::from(self.0)
+    }
+
+    /// The slot of a whole database; `None` for the spread one, and for an invalid number.
+    pub fn slot_of_database(self, db: usize) -> Option<Slot> {
+        let place = self.swap(db);
+        (1..DATABASES_MAX)
+            .contains(&place)
+            .then(|| Slot((SLOT_COUNT - 1 + place) as u16))
+    }
+
+    /// The database that has the keys of a slot.
+    pub fn database_of(self, slot: Slot) -> usize {
+        self.swap(usize::from(slot.0).saturating_sub(SLOT_COUNT - 1))
+    }
+
+    /// The slot of a key of the database `db`.
+    pub fn slot_in(self, db: usize, key: &[u8]) -> Slot {
+        self.slot_of_database(db).unwrap_or_else(|| slot_of(key))
+    }
+
+    /// Converts between a database and its place in the order of the slots. The spread database
+    /// comes first, and database 0 takes the place that it leaves.
+    fn swap(self, number: usize) -> usize {
+        match number {
+            0 => self.number(),
+            _ if number == self.number() => 0,
+            _ => number,
+        }
+    }
+}
+
+impl fmt::Display for SpreadDatabase {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(formatter)
     }
 }
 
@@ -82,12 +126,7 @@ fn has_brace(word: &[u8; 8]) -> bool {
     equal_is_zero.wrapping_sub(ONES) & !equal_is_zero & HIGHS != 0
 }
 
-/// The slot of a key of database `db` in a cluster.
-pub fn slot_in(db: usize, key: &[u8]) -> Slot {
-    Slot::of_database(db).unwrap_or_else(|| slot_of(key))
-}
-
-/// The hash slot of `key`. In a cluster, this is its slot only if it is in database 0.
+/// The hash slot of `key`. In a cluster, this is its slot only in the spread database.
 #[inline(always)]
 pub fn slot_of(key: &[u8]) -> Slot {
     let crc = crc16::<true>(key).unwrap_or_else(|| crc16_of_tag(key));
@@ -175,7 +214,23 @@ const fn build_tables() -> [[u16; 256]; 8] {
 
 #[cfg(test)]
 mod tests {
-    use super::{crc16, hash_tag, slot_of};
+    use std::collections::BTreeSet;
+
+    use super::{DATABASES_MAX, SpreadDatabase, crc16, hash_tag, slot_of};
+
+    #[test]
+    fn no_two_databases_share_a_slot() {
+        for spread in (0..).map_while(SpreadDatabase::new) {
+            let mut slots = BTreeSet::new();
+            for db in 0..DATABASES_MAX {
+                let slot = spread.slot_in(db, b"key");
+                assert_eq!(spread.database_of(slot), db);
+                assert_eq!(slot.is_hash_slot(), db == spread.number());
+                assert!(slots.insert(slot));
+            }
+            assert_eq!(spread.slot_of_database(DATABASES_MAX), None);
+        }
+    }
 
     #[test]
     fn crc_matches_the_published_check_value() {

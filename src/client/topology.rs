@@ -8,7 +8,7 @@ use redis_protocol::resp2::types::OwnedFrame;
 
 use crate::connection::{ServerConnection, text_of};
 use crate::endpoint::ServerTarget;
-use larder_base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot};
+use larder_base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot, SpreadDatabase};
 
 /// The nodes that own slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +21,8 @@ pub struct Topology {
     pub owners: Vec<usize>,
     /// The slots of the databases that have been used, if they were asked for.
     pub used_databases: Vec<Slot>,
+    /// The database with the hash slots. It is 0 unless the databases were asked for.
+    pub spread: SpreadDatabase,
 }
 
 fn is_cluster_node(link: &mut ServerConnection) -> anyhow::Result<bool> {
@@ -98,6 +100,7 @@ impl Topology {
             primaries: Vec::new(),
             owners,
             used_databases: Vec::new(),
+            spread: SpreadDatabase::default(),
         };
         if !is_cluster {
             topology.primaries.push(seed.clone());
@@ -116,6 +119,11 @@ impl Topology {
         if wants_databases
             && let OwnedFrame::Array(databases) = link.call(&["CLUSTER", "DATABASES"])?
         {
+            let info = link.call_fields(&["CLUSTER", "INFO"])?;
+            topology.spread = info
+                .get("cluster_spread_database")
+                .and_then(|db| SpreadDatabase::new(db.parse().ok()?))
+                .context("invalid reply to CLUSTER INFO")?;
             let nodes = link.call_text(&["CLUSTER", "NODES"])?;
             for database in &databases {
                 topology
@@ -151,7 +159,9 @@ impl Topology {
         database: &OwnedFrame,
         nodes: &str,
     ) -> Option<()> {
-        let slot = Slot::of_database(field_of(database, "database")?.parse().ok()?)?;
+        let slot = self
+            .spread
+            .slot_of_database(field_of(database, "database")?.parse().ok()?)?;
         self.used_databases.push(slot);
         // A database has no owner while it waits for a failed node.
         if let Some((host, port)) = address_of(nodes, &field_of(database, "node")?) {

@@ -232,10 +232,10 @@ fn outage(seen: &Observations<'_>, working: usize) -> Option<Health> {
 
     match failures(seen, |member| !is_up(seen, member) && table.owned_ranges(member.id).next().is_some()) {
         Some(failures) => down(
-            format!("{} not served, because {failures}", with_verb(&unserved, "is", "are")),
+            format!("{} not served, because {failures}", with_verb(seen.table, &unserved, "is", "are")),
             "start the node, or wait: replicas take over in seconds, and other slots start empty after the grace period".to_owned(),
         ),
-        None => down(format!("{} no owner", with_verb(&unserved, "has", "have")), "start a node whose cluster-weight is not 0".to_owned()),
+        None => down(format!("{} no owner", with_verb(seen.table, &unserved, "has", "have")), "start a node whose cluster-weight is not 0".to_owned()),
     }
 }
 
@@ -298,7 +298,10 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
         return None;
     }
     degraded(
-        format!("{} too few replicas", with_verb(&lacking, "has", "have")),
+        format!(
+            "{} too few replicas",
+            with_verb(seen.table, &lacking, "has", "have")
+        ),
         "stop no node until `larder cluster wait` returns; if it finds no progress, check the memory and the logs of the nodes",
     )
 }
@@ -354,7 +357,7 @@ pub fn assess_paths(table: &SlotTable, own: NodeId) -> Option<Health> {
             Some(names) => {
                 let reason = format!(
                     "{reason}; {} not served at the gateway of {names}",
-                    with_verb(&slots, "is", "are")
+                    with_verb(table, &slots, "is", "are")
                 );
                 Health::new(HealthStatus::Down, reason, next_step)
             }
@@ -386,14 +389,19 @@ fn failures(seen: &Observations<'_>, is_selected: impl Fn(&Member) -> bool) -> O
 }
 
 /// The begin of a sentence on these slots, as in `5 slots and database 1 are`.
-pub(super) fn with_verb(slots: &SlotSet, singular: &str, plural: &str) -> String {
+pub(super) fn with_verb(
+    table: &SlotTable,
+    slots: &SlotSet,
+    singular: &str,
+    plural: &str,
+) -> String {
     let hash_slots = slots.hash_part().len();
     let mut subjects = Vec::from_iter((hash_slots > 0).then(|| counted(hash_slots as u64, "slot")));
     subjects.extend(
         slots
             .database_part()
             .iter()
-            .map(|slot| format!("database {}", slot.database())),
+            .map(|slot| format!("database {}", table.spread.database_of(slot))),
     );
     let verb = if hash_slots <= 1 && subjects.len() == 1 {
         singular

@@ -15,7 +15,7 @@
 //! - [`generation`]: numbers of recoveries after the loss of most voters.
 //! - [`placement`]: the owner that each slot should have.
 //! - [`replica_placement`]: the replicas that each slot should have.
-//! - [`databases`]: the owners and replicas of the databases 1 to 15.
+//! - [`databases`]: the owners and replicas of the whole databases.
 //! - [`rebalance`]: the leader's placement after a change of the members, and the hand-overs that
 //!   lead to it.
 //! - [`owner_ages`]: delays the share of a new node until clients know the node.

@@ -84,7 +84,7 @@ impl SlotSet {
         Self::from_ranges(&[(0, ALL_SLOTS_COUNT as u16 - 1)])
     }
 
-    /// Set of the 16,384 slots of database 0.
+    /// Set of the 16,384 slots of the spread database.
     pub fn hash_slots() -> Self {
         Self::from_ranges(&[(0, SLOT_COUNT as u16 - 1)])
     }

@@ -30,7 +30,6 @@ use crate::data::growth;
 use crate::dispatch::route;
 use crate::dispatch::{locks, run};
 use crate::scripting::flags::declares_no_writes;
-use larder_base::slot::slot_in;
 use larder_hub::Hub;
 use larder_hub::clients::flag;
 use larder_resp::args::{Args, OwnedArgs};
@@ -221,7 +220,7 @@ fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     let changes_all_keys = transaction
         .queue
         .iter()
-        .any(|(command, _)| route::changes_all_slots(command, cx.session.db));
+        .any(|(command, _)| route::changes_all_slots(command, cx.is_in_spread_database()));
     locks::recheck_ownership(cx, changes_all_keys)?;
     run_commands(cx, transaction)
 }
@@ -484,7 +483,10 @@ fn has_outdated_watched_key(cx: &mut Cx<'_>) -> bool {
             .peek(&key)
             .is_some_and(|found| !db.is_fresh(found, *now_ms));
         has_expired && watched.existed
-            || hub.keyspace.slot_losses(slot_in(watched.db, &watched.key)) != watched.slot_losses
+            || hub
+                .keyspace
+                .slot_losses(hub.keyspace.spread().slot_in(watched.db, &watched.key))
+                != watched.slot_losses
     })
 }
 
@@ -513,7 +515,10 @@ fn watch(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             .observers_mut()
             .watch(bytes, Arc::clone(&cx.session.watch_flag))
         {
-            let slot_losses = cx.hub.keyspace.slot_losses(slot_in(number, bytes));
+            let slot_losses = cx
+                .hub
+                .keyspace
+                .slot_losses(cx.hub.keyspace.spread().slot_in(number, bytes));
             cx.session.watched.push(WatchedKey {
                 db: number,
                 key: bytes.into(),

@@ -26,6 +26,7 @@ use larder_base::limits::{
     DATABASES_MAX, READ_BYTES, SHARDS_MAX,
 };
 use larder_base::rules::definition::RuleDefinitions;
+use larder_base::slot::SpreadDatabase;
 use larder_base::version::{REDIS_VERSION, RedisVersion};
 
 /// Maximum of most integer parameters of Redis.
@@ -169,8 +170,7 @@ parameters! {
         /// Partitions of the store, each with its own lock, rounded up to a power of two; 0 for
         /// eight per thread, or fewer with a small `maxmemory`. A cluster node has at most 128.
         shards: u64 = Param::integer("shards", 0, SHARDS_MAX as i64, "0");
-        /// Number of logical databases for SELECT. A cluster has 16, with 1 to 15 at `gateway-port`
-        /// only.
+        /// Number of logical databases for SELECT. A cluster always has 16, at `gateway-port`.
         databases: u64 = Param::integer("databases", 1, DATABASES_MAX as i64, "16");
     }
     "Memory" {
@@ -330,6 +330,10 @@ parameters! {
         /// others for 3 seconds.
         cluster_bootstrap_expect: u64 =
             Param::integer("cluster-bootstrap-expect", 1, CLUSTER_NODES_MAX as i64, "1");
+        /// The one database whose keys are spread over all nodes, and the only one that cluster
+        /// clients see. Each other database lives on one node, and behaves like one Redis. It must
+        /// be the same on all nodes, and is fixed when the cluster forms.
+        cluster_spread_database: u64 = Param::integer("cluster-spread-database", 0, DATABASES_MAX as i64 - 1, "0");
         /// Name of the cluster, up to 255 bytes. Nodes with different names ignore each other.
         cluster_name: String = Param::typed("cluster-name", "larder");
         /// Secret shared by all nodes; encrypts and authenticates the connections between them.
@@ -406,7 +410,7 @@ parameters! {
         cluster_replicas: u64 = Param::integer("cluster-replicas", 0, 3, "1");
         /// Writes that are acknowledged only when all in-sync replicas have them: `all`, `none`, or
         /// with `auto` all except a SET or MSET without a condition that creates its keys in
-        /// database 0. That waits only while a replica lags by 100 ms.
+        /// the spread database. That waits only while a replica lags by 100 ms.
         cluster_write_acks: WriteAcks = Param::typed("cluster-write-acks", "auto").mutable();
         /// In a cluster, writes to a slot with fewer running replicas in sync fail with NOREPLICAS.
         /// 0 for no such check.
@@ -432,9 +436,6 @@ parameters! {
         /// Whether the gateway runs a transaction over several slots as one transaction for each
         /// slot. If not, `EXEC` fails with `CROSSSLOT`.
         gateway_split_transactions: bool = Param::typed("gateway-split-transactions", "yes").mutable();
-        /// Database that takes the place of database 0 at `gateway-port`: connections start there,
-        /// and `SELECT 0` selects it.
-        gateway_default_database: u64 = Param::integer("gateway-default-database", 0, DATABASES_MAX as i64 - 1, "0");
         /// TCP port at which clients with Sentinel support find a gateway, usually 26379; 0 for
         /// none. Needs `gateway-port`.
         sentinel_port: u16 = Param::integer("sentinel-port", 0, 65535, "0");
@@ -573,6 +574,12 @@ impl Config {
             self.cluster_enabled = true;
             self.databases = DATABASES_MAX as u64;
         }
+    }
+
+    /// The value of `cluster-spread-database`; 0 on a single server.
+    pub fn spread_database(&self) -> SpreadDatabase {
+        let spread = SpreadDatabase::new(self.cluster_spread_database);
+        spread.filter(|_| self.is_clustered()).unwrap_or_default()
     }
 
     /// Whether the server saves snapshots in `dir` without a command: periodically, or when it

@@ -387,8 +387,6 @@ fn check(config: &Config) -> Result<(), SettingError> {
         && !config.tls_cluster
     {
         "port 0: a cluster node with only tls-port requires tls-cluster"
-    } else if config.gateway_default_database >= config.databases {
-        "gateway-default-database: this server has no such database"
     } else if config.sentinel_port != 0 && (!config.is_clustered() || config.gateway_port == 0) {
         "sentinel-port: requires a cluster and gateway-port"
     } else {

@@ -38,7 +38,7 @@ pub(crate) fn run_locally(
     }
 
     let mut session = Session::for_link(Arc::clone(&context.session.client));
-    session.db = part.target.database();
+    session.db = part.target.database(context.worker.hub.keyspace.spread());
     session.no_touch = context.session.no_touch;
     if let Some(link) = session.link_mut() {
         link.client = part.client;

@@ -305,7 +305,7 @@ pub(crate) fn upstream_key(
     Ok(UpstreamKey {
         address,
         proto: Proto::Resp2,
-        database: slot.database(),
+        database: view.table.spread.database_of(slot),
     })
 }
 

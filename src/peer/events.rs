@@ -53,7 +53,7 @@ pub(crate) async fn follow_tables(node: Arc<Node>) {
             {
                 let text = format!(
                     "the cluster lost {}, because no node had a copy",
-                    keys.describe(&lost, UNKNOWN_KEYS)
+                    keys.describe(&table, &lost, UNKNOWN_KEYS)
                 );
                 let event = Event::new(
                     format!("lost-{version}"),
@@ -97,7 +97,7 @@ fn known_version(node: &Node, before: &SlotTable, table: &SlotTable) -> u64 {
 fn record_unannounced_loss(node: &Node, keys: &mut KeyEstimates) {
     let lost = node.ownership().take_unannounced_losses();
     if !lost.is_empty() {
-        let slots = keys.describe(&lost, UNKNOWN_KEYS);
+        let slots = keys.describe(&node.ownership().table(), &lost, UNKNOWN_KEYS);
         let text = |name: &str| {
             format!("the cluster lost {slots}, because the new owner {name} had no copy")
         };
@@ -219,13 +219,11 @@ fn count_keys(node: &Node, table: &SlotTable) -> Option<OwnKeys> {
     let owned = table.owned_slots(node.id());
     let mut databases = BTreeMap::new();
     for slot in owned.database_part().iter() {
-        databases.insert(
-            slot.database(),
-            keyspace.entries_unless_busy(slot.database())?,
-        );
+        let db = table.spread.database_of(slot);
+        databases.insert(db, keyspace.entries_unless_busy(db)?);
     }
     let hash_slots = KeyCount {
-        keys: keyspace.entries_unless_busy(0)?,
+        keys: keyspace.entries_unless_busy(table.spread.number())?,
         slots: owned.hash_part().len() as u64,
     };
     Some(OwnKeys {

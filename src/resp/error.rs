@@ -137,7 +137,7 @@ errors! {
         another node. Send the command on its own",
     CrossSlot => "CROSSSLOT Keys in request don't hash to the same slot",
     GatewayCrossSlot => "CROSSSLOT Keys in request don't hash to the same slot. Give them a common \
-        hash tag, such as {x}, or use a database from 1 to 15",
+        hash tag, such as {x}, or use another database",
     TryAgain => "TRYAGAIN Multiple keys request during rehashing of slot",
     ClusterDown => "CLUSTERDOWN The cluster is down",
     SlotNotServed => "CLUSTERDOWN Hash slot not served",
@@ -174,7 +174,7 @@ impl Error {
     pub fn with_hash_tag_hint(&self) -> Self {
         let text = self.to_string();
         Self::Custom(format!(
-            "{}. Give the keys a common hash tag, such as {{x}}, or use a database from 1 to 15",
+            "{}. Give the keys a common hash tag, such as {{x}}, or use another database",
             text.trim_end_matches('.')
         ))
     }

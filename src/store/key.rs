@@ -1,7 +1,7 @@
 //! A key with its derived slot, shard and hash, computed once for each command.
 //!
 //! On a single server, each shard has the same hash slots of every database. On a cluster node,
-//! these *hash shards* have database 0 only. Behind them, each of the databases 1 to 15 has a shard
+//! these *hash shards* have the spread database only. Behind them, each whole database has a shard
 //! of its own, with one slot. So one lock and one replication log cover all that a transaction can
 //! do there.
 
@@ -16,7 +16,7 @@ use super::local_slot::LocalSlot;
 use super::memory::arena::Handle;
 use super::shard_set::ShardSet;
 use larder_base::limits::DATABASES_MAX;
-use larder_base::slot::{SLOT_COUNT, Slot, slot_of};
+use larder_base::slot::{SLOT_COUNT, Slot, SpreadDatabase, slot_of};
 
 /// The distribution of one database's keys over slots and shards. Every map of a keyspace converts
 /// all slots and shards, also those of other databases.
@@ -25,6 +25,7 @@ pub struct ShardMap {
     hasher: RandomState,
     shard_bits: u32,
     has_database_shards: bool,
+    spread: SpreadDatabase,
     /// The slot of all keys; `None` if they are spread over the hash slots.
     database_slot: Option<Slot>,
 }
@@ -37,6 +38,7 @@ impl ShardMap {
             hasher: RandomState::new(),
             shard_bits,
             has_database_shards: false,
+            spread: SpreadDatabase::default(),
             database_slot: None,
         }
     }
@@ -50,20 +52,32 @@ impl ShardMap {
         }
     }
 
-    /// Adds a shard for each of the databases 1 to 15, as a cluster node has.
+    /// Adds a shard for each whole database, as a cluster node has.
     #[must_use]
-    pub fn with_databases(self) -> Self {
+    pub fn with_databases(self, spread: SpreadDatabase) -> Self {
         Self {
             has_database_shards: true,
+            spread,
             ..self
         }
+    }
+
+    /// Whether each shard has only one database, as on a cluster node.
+    pub(crate) fn has_database_shards(&self) -> bool {
+        self.has_database_shards
+    }
+
+    /// The database that the hash shards of a cluster node have; 0 on a single server.
+    #[inline]
+    pub fn spread(&self) -> SpreadDatabase {
+        self.spread
     }
 
     /// The map of a database. On a single server, all databases have the same one.
     #[must_use]
     pub fn of_database(&self, db: usize) -> Self {
         let database_slot = if self.has_database_shards {
-            Slot::of_database(db)
+            self.spread.slot_of_database(db)
         } else {
             None
         };
@@ -79,9 +93,10 @@ impl ShardMap {
         self.of_database(self.database_of_shard(shard))
     }
 
-    /// The database that has a shard for itself; 0 for a hash shard.
+    /// The only database of a cluster node's shard; 0 on a single server.
     pub fn database_of_shard(&self, shard: usize) -> usize {
-        (shard + 1).saturating_sub(self.hash_shards())
+        let first = self.slot_at(shard, LocalSlot::FIRST);
+        first.map_or(0, |slot| self.spread.database_of(slot))
     }
 
     /// The slot of all keys of this database; `None` if they are spread over the hash slots.
@@ -190,7 +205,7 @@ impl ShardMap {
         if slot.is_hash_slot() {
             slot.number() as usize & last
         } else {
-            last + slot.database()
+            last + usize::from(slot.number()) - (SLOT_COUNT - 1)
         }
     }
 
@@ -213,11 +228,8 @@ impl ShardMap {
     /// [`ShardMap::shard_of`]. `None` behind the shard's last slot.
     pub fn slot_at(&self, shard: usize, slot: LocalSlot) -> Option<Slot> {
         if shard >= self.hash_shards() {
-            return if slot == LocalSlot::FIRST {
-                Slot::of_database(self.database_of_shard(shard))
-            } else {
-                None
-            };
+            let number = u16::try_from(SLOT_COUNT + shard - self.hash_shards()).ok()?;
+            return Slot::new(number).filter(|_| slot == LocalSlot::FIRST);
         }
         let number = slot.index().checked_shl(self.shard_bits)? | shard;
         Slot::new(u16::try_from(number).ok()?).filter(|slot| slot.is_hash_slot())

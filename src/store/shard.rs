@@ -18,8 +18,7 @@ use larder_base::rng::Rng;
 use larder_base::rules::lookup::RuleSet;
 use larder_base::slot::Slot;
 
-/// The number for the only database that a shard of a cluster node has. Databases 1 to 15 have
-/// shards of their own, which take this number for theirs.
+/// A number for the only database that a shard of a cluster node has. Every number names it there.
 pub const ONLY_DB: usize = 0;
 
 /// A shard's sparse slabs are emptied once its free cells exceed its used bytes divided by this: a
@@ -28,10 +27,8 @@ const SPARSE_SHARE: usize = 72;
 /// Free cells of a shard that always count as available: fewer are not worth defragmenting.
 pub(super) const REUSABLE_MIN_BYTES: usize = 64 * 1024;
 
-/// One shard: the same hash slots of every logical database, or on a cluster node all of one
-/// database.
-///
-/// The shard of a database has no other one, so every number names that database there.
+/// One shard: the same hash slots of every logical database, or on a cluster node a part of one
+/// database. Every number names that database there.
 ///
 /// The first three fields share the cache line of the lock, so a command finds its database without
 /// another miss.
@@ -40,7 +37,7 @@ pub(super) const REUSABLE_MIN_BYTES: usize = 64 * 1024;
 pub struct Shard {
     /// One bit for each index of `dbs` that was accessed mutably since the lock was taken.
     pub(super) touched_dbs: u16,
-    /// Turns the number of a database into its index: no bits in the shard of a database, else all.
+    /// Turns the number of a database into its index: no bits on a cluster node, else all.
     index_mask: usize,
     pub(super) dbs: [Option<Box<Db>>; DATABASES_MAX],
     /// The database at index 0 of `dbs`.
@@ -87,11 +84,15 @@ impl Shard {
         copy_losses: Arc<AtomicU64>,
         clock: Arc<SharedClock>,
     ) -> Self {
-        let first_db = shard_map.database_slot().map_or(0, Slot::database);
+        let slot = shard_map.database_slot().unwrap_or(Slot::FIRST);
         Self {
             dbs: Default::default(),
-            first_db,
-            index_mask: if first_db == 0 { usize::MAX } else { 0 },
+            first_db: shard_map.spread().database_of(slot),
+            index_mask: if shard_map.has_database_shards() {
+                0
+            } else {
+                usize::MAX
+            },
             shard_map,
             expiry_origin_ms,
             policy,

@@ -88,6 +88,7 @@ fn cluster_node() -> Arc<Hub> {
     table
         .apply(&TableChange::Bootstrap {
             cluster: ClusterId(1),
+            spread: Default::default(),
             members,
             replicas: 1,
         })

@@ -18,7 +18,7 @@ const PROGRAM_BYTES: u64 = 8 << 20;
 const ALLOWANCE_DIVISOR: i64 = 32;
 /// and at least this.
 const ALLOWANCE_MIN_BYTES: i64 = 256 << 10;
-/// Pinned keys, the databases 1 to 15 of a node, and one request to a single server may each take
+/// Pinned keys, the whole databases of a node, and one request to a single server may each take
 /// this *share* of the limit.
 pub const SHARE_PERCENT: i64 = 50;
 /// In a cluster, one request may take the limit divided by this. Every node must be able to pass it
@@ -117,7 +117,7 @@ pub struct Adjustment {
 pub struct Holding {
     pub hash_slots: i64,
     pub hash_bytes: i64,
-    /// In the databases 1 to 15.
+    /// In the whole databases.
     pub database_bytes: i64,
 }
 

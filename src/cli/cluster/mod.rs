@@ -78,12 +78,12 @@ pub(crate) enum ClusterTask {
         #[arg(value_parser = value_parser!(u64).range(0..=REPLICAS_MAX as u64))]
         count: u64,
     },
-    /// Move one of the databases from 1 to 15 to a node, with its keys
+    /// Move a database to a node, with its keys, unless it is the spread one
     MoveDatabase {
         #[command(flatten)]
         server: ServerFlags,
         /// Number of the database
-        #[arg(value_parser = value_parser!(u64).range(1..DATABASES_MAX as u64))]
+        #[arg(value_parser = value_parser!(u64).range(0..DATABASES_MAX as u64))]
         database: u64,
         /// Node name, id, unique prefix of the id, or host:port
         node: String,

@@ -21,7 +21,7 @@ use crate::cluster::nodes;
 use crate::target::address_flags;
 use larder_base::clock::Clock;
 use larder_base::rng::Rng;
-use larder_base::slot::slot_in;
+use larder_base::slot::SpreadDatabase;
 use larder_base::text::counted;
 use larder_base::text::human_memory;
 use larder_client::endpoint::ServerTarget;
@@ -128,7 +128,7 @@ fn write_file(
         for owner in owners {
             let node = &topology.primaries[owner];
             match ReplicationLink::open(node, None, &never) {
-                Ok(link) => export.add_node(node, link)?,
+                Ok(link) => export.add_node(node, link, topology.spread)?,
                 Err(error) if round == ROUNDS_MAX => return Err(error),
                 Err(error) => {
                     (export.report)(&format!("{error:#}; its slots wait for the next round"))
@@ -175,6 +175,7 @@ impl Export<'_> {
         &mut self,
         node: &ServerTarget,
         mut link: ReplicationLink<'_>,
+        spread: SpreadDatabase,
     ) -> anyhow::Result<()> {
         let clock = Clock::system();
         let mut added = SlotSet::default();
@@ -186,7 +187,9 @@ impl Export<'_> {
         let copied = link.read_snapshot(|batch| {
             for (db, item) in batch.items().flatten() {
                 let written = match item {
-                    Item::Key(key) if !self.slots.contains(slot_in(db as usize, &key.name)) => {
+                    Item::Key(key)
+                        if !self.slots.contains(spread.slot_in(db as usize, &key.name)) =>
+                    {
                         self.add_key(db, &key)?;
                         self.writer.complete_records(&mut self.records, 0)
                     }

@@ -213,11 +213,13 @@ impl Comparison<'_> {
     }
 
     fn compare_keys(&mut self, originals: &[(DbKey, FetchedValue)]) -> anyhow::Result<()> {
+        let spread = self.copier.target().spread();
         let mut requests = Vec::new();
         for ((db, key), _) in originals {
             let db = self.copier.target_db(*db).unwrap_or(0);
-            requests
-                .extend(VALUE_COMMANDS.map(|name| Request::for_key(db, &[name.as_bytes(), key])));
+            requests.extend(
+                VALUE_COMMANDS.map(|name| Request::for_key(spread, db, &[name.as_bytes(), key])),
+            );
         }
         let replies = self.copier.target().run(&requests)?;
 

@@ -1,4 +1,4 @@
-//! Placement of the databases 1 to 15. Each is one slot, but it may be as large as thousands of
+//! Placement of the whole databases. Each is one slot, but it may be as large as thousands of
 //! hash slots. So it has no part in the shares of the nodes, and these rules apply instead:
 //!
 //! - At its first use, a database goes to the member with the fewest databases. So it does when its

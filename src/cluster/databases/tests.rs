@@ -1,5 +1,6 @@
 //! Tests of the placement of databases.
 
+use larder_base::slot::SpreadDatabase;
 use std::collections::BTreeSet;
 
 use super::first_placement;
@@ -15,7 +16,9 @@ use crate::slot_table::{ChangeError, Member, MembershipState, SlotTable, TableCh
 use larder_base::slot::{SLOT_COUNT, Slot};
 
 fn slot(database: usize) -> Slot {
-    Slot::of_database(database).expect("a database")
+    SpreadDatabase::default()
+        .slot_of_database(database)
+        .expect("a database")
 }
 
 fn first_use(table: &SlotTable, database: usize) -> TableChange {
@@ -67,7 +70,7 @@ fn databases_are_placed_apart_with_replicas_in_sync_and_change_no_hash_slot() {
         table
             .used_databases()
             .iter()
-            .map(Slot::database)
+            .map(|slot| table.spread.database_of(slot))
             .collect::<Vec<_>>(),
         [1, 2, 15]
     );

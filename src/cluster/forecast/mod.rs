@@ -202,7 +202,7 @@ impl Situation<'_> {
         if started.is_none() && !unserved.is_empty() {
             let reason = format!(
                 "{} for a node that is down",
-                with_verb(&unserved, "waits", "wait")
+                with_verb(self.table, &unserved, "waits", "wait")
             );
             return waits(Awaited::Slots, reason);
         }
@@ -212,7 +212,10 @@ impl Situation<'_> {
         if !misplaced.is_empty() {
             return waits(
                 Awaited::Slots,
-                format!("{} misplaced", with_verb(&misplaced, "is", "are")),
+                format!(
+                    "{} misplaced",
+                    with_verb(self.table, &misplaced, "is", "are")
+                ),
             );
         }
 
@@ -224,7 +227,7 @@ impl Situation<'_> {
             Awaited::Replicas,
             format!(
                 "{} too few replicas in sync",
-                with_verb(&lacking, "has", "have")
+                with_verb(self.table, &lacking, "has", "have")
             ),
         )
     }
@@ -368,7 +371,7 @@ impl Situation<'_> {
 
         format!(
             "{} no copy on a node that stays, so {keys} would be lost",
-            with_verb(lost, "has", "have")
+            with_verb(self.table, lost, "has", "have")
         )
     }
 

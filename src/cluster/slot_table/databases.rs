@@ -8,6 +8,7 @@ use super::{ChangeError, SlotEntry, SlotRange, SlotTable};
 use crate::id::NodeId;
 use crate::slot_set::SlotSet;
 use larder_base::slot::Slot;
+use larder_base::slot::SpreadDatabase;
 
 /// The place of a database at its first use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,7 +23,33 @@ pub struct NewDatabase {
     pub known: u64,
 }
 
+/// A node is configured with another spread database than its cluster has. Its keys would get
+/// other numbers, so it must not take part.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "cluster-spread-database is {own} on this node, but its cluster was formed with {holds}, which \
+     cannot change; set it to {holds}, or form a new cluster and import the keys"
+)]
+pub struct OtherSpread {
+    own: SpreadDatabase,
+    holds: SpreadDatabase,
+}
+
 impl SlotTable {
+    /// Checks that a node with this `cluster-spread-database` may follow the table.
+    ///
+    /// # Errors
+    /// The cluster has another value.
+    pub fn check_spread(&self, own: SpreadDatabase) -> Result<(), OtherSpread> {
+        if self.cluster.is_bootstrapped() && self.spread != own {
+            return Err(OtherSpread {
+                own,
+                holds: self.spread,
+            });
+        }
+        Ok(())
+    }
+
     /// The ranges of the slots 0 to 16,383.
     pub fn hash_ranges(&self) -> &[SlotRange] {
         &self.ranges[..self.ranges.partition_point(|range| !range.is_database())]

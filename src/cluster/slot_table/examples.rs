@@ -42,6 +42,7 @@ pub fn new_cluster(count: u8, replicas: u8) -> SlotTable {
         &mut table,
         &TableChange::Bootstrap {
             cluster: ClusterId(7),
+            spread: Default::default(),
             members,
             replicas,
         },

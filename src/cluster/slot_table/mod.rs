@@ -43,6 +43,7 @@ use crate::slot_set::SlotSet;
 use in_sync::ReplicaChange;
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::slot::SLOT_COUNT;
+use larder_base::slot::SpreadDatabase;
 use paths::{Diagnosis, NodePath};
 use settings::{AgreedSettings, SettingChanges};
 
@@ -83,7 +84,7 @@ impl SlotRange {
         usize::from(self.start)..=usize::from(self.end)
     }
 
-    /// Whether this is the slot of one of the databases 1 to 15.
+    /// Whether this is the slot of a whole database.
     pub fn is_database(&self) -> bool {
         usize::from(self.start) >= SLOT_COUNT
     }
@@ -103,6 +104,7 @@ pub enum TableChange {
         members: Vec<Member>,
         /// Number of replicas of each slot.
         replicas: u8,
+        spread: SpreadDatabase,
     },
     /// Adds a member, ends its absence, replaces its process by one without keys, or updates its
     /// properties.
@@ -243,6 +245,8 @@ pub struct SlotTable {
     /// Number of changes, plus the jumps at recoveries.
     pub version: u64,
     pub cluster: ClusterId,
+    /// Fixed at the bootstrap.
+    pub spread: SpreadDatabase,
     /// Present and absent ones, sorted by id.
     pub members: Vec<Member>,
     pub size: ClusterSize,
@@ -285,7 +289,11 @@ impl SlotTable {
                 cluster,
                 members,
                 replicas,
-            } => self.bootstrap(*cluster, members, *replicas)?,
+                spread,
+            } => {
+                self.bootstrap(*cluster, members, *replicas)?;
+                self.spread = *spread;
+            }
             TableChange::Join(member) => self.join(member, None)?,
             TableChange::Resume {
                 member,

@@ -78,6 +78,7 @@ fn the_first_members_share_the_slots_without_migrations() {
         &mut table,
         &TableChange::Bootstrap {
             cluster: ClusterId(1),
+            spread: Default::default(),
             members,
             replicas: 0,
         },
@@ -93,6 +94,7 @@ fn the_first_members_share_the_slots_without_migrations() {
     assert_eq!(
         table.apply(&TableChange::Bootstrap {
             cluster: ClusterId(2),
+            spread: Default::default(),
             members: vec![],
             replicas: 0
         }),
@@ -482,6 +484,7 @@ fn any_change() -> impl Strategy<Value = TableChange> {
         }),
         Just(TableChange::Bootstrap {
             cluster: ClusterId(9),
+            spread: Default::default(),
             members: (0..3).map(member).collect(),
             replicas: 0
         }),

@@ -648,7 +648,15 @@ fn capa(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         .iter()
         .any(|capability| capability.eq_ignore_ascii_case(b"databases"))
     {
+        // From now on, the number 0 means database 0 and not the spread one.
+        let index = if cx.is_cluster_client() {
+            0
+        } else {
+            cx.session.db
+        };
+        super::connection::switch_database(cx, index)?;
         cx.session.client.set(flag::KNOWS_DATABASES, true);
+        return Ok(());
     }
     cx.reply.ok();
     Ok(())

@@ -370,6 +370,11 @@ fn select(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::SelectInCluster);
     }
     let index = keyspace::existing_database(cx.worker.config(), cx.session, number)?;
+    switch_database(cx, index)
+}
+
+/// Selects an existing database, and replies OK.
+pub(super) fn switch_database(cx: &mut Cx<'_>, index: usize) -> Result<(), Error> {
     if index != cx.session.db && cx.data.keeps_locks && cx.worker.is_cluster_member {
         return Err(Error::SelectOtherNode);
     }

@@ -20,6 +20,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 use larder_store::db::Db;
+use larder_store::shard::ONLY_DB;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -92,11 +93,11 @@ fn flushall(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         .for_each_locked(|number, shard| keyspace.update_shard(number, shard));
     // An application that clears its cache must not destroy the queues that it cannot see.
     let databases = if cx.is_cluster_client() {
-        1
+        cx.session.db..cx.session.db + 1
     } else {
-        cx.worker.config().databases as usize
+        0..cx.worker.config().databases as usize
     };
-    flush(cx, args, 0..databases, lazily);
+    flush(cx, args, databases, lazily);
     save_after_flush(cx);
     Ok(())
 }
@@ -146,7 +147,7 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>, lazil
         }
         revoke_fill_leases(cx, number);
         cx.hub.keyspace.curve.flush(number);
-        let is_done = number == 0
+        let is_done = database_slot.is_none()
             && cover
                 .as_ref()
                 .is_some_and(|cover| flush_some_slots(cx, cover));
@@ -257,7 +258,7 @@ fn flush_some_slots(cx: &mut Cx<'_>, cover: &Cover) -> bool {
     let entries_of = |slot: Slot| {
         cx.data.with_shard(shard_map.shard_of(slot), |shard| {
             shard
-                .existing_db_mut(0)
+                .existing_db_mut(ONLY_DB)
                 .map_or(0, |db| db.slot_entries(shard_map.slot_in_shard(slot)))
         })
     };
@@ -268,7 +269,7 @@ fn flush_some_slots(cx: &mut Cx<'_>, cover: &Cover) -> bool {
 
     for slot in hash_slots() {
         cx.data.with_shard(shard_map.shard_of(slot), |shard| {
-            if let Some(db) = shard.existing_db_mut(0) {
+            if let Some(db) = shard.existing_db_mut(ONLY_DB) {
                 db.flush_slot(slot);
             }
         });

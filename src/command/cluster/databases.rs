@@ -1,4 +1,4 @@
-//! CLUSTER DATABASES and MOVE-DATABASE: the places of the databases 1 to 15, which the slot map for
+//! CLUSTER DATABASES and MOVE-DATABASE: the places of the whole databases, which the slot map for
 //! clients leaves out.
 
 use super::admin::submit;
@@ -7,7 +7,6 @@ use super::require_cluster;
 use super::state::{unknown_node, write_integer_field, write_text_field};
 use crate::core::context::Cx;
 use larder_base::num::parse_i64;
-use larder_base::slot::Slot;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::ChangeError;
 use larder_hub::cluster::AdminRequest;
@@ -29,7 +28,7 @@ pub(super) fn list(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     cx.reply.array(table.database_ranges().len());
     for (slot, range) in table.used_databases().iter().zip(table.database_ranges()) {
         cx.reply.map(if view.is_local(slot) { 6 } else { 4 });
-        write_integer_field(cx, "database", slot.database() as u64);
+        write_integer_field(cx, "database", table.spread.database_of(slot) as u64);
         write_text_field(cx, "node", id_of(range.owner).unwrap_or_default());
         write_text_field(cx, "target", id_of(range.target).unwrap_or_default());
         cx.reply.bulk_str("replicas");
@@ -52,9 +51,13 @@ pub(super) fn move_to(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn plan_move(cx: &Cx<'_>, args: Args<'_>) -> Result<AdminRequest, Error> {
     let database = parse_i64(&args[2]).and_then(|database| usize::try_from(database).ok());
-    let slot = database.and_then(Slot::of_database).ok_or(Error::Fixed(
-        "ERR the database must be an integer from 1 to 15",
-    ))?;
+    let spread = cx.hub.keyspace.spread();
+    let slot = database.and_then(|db| spread.slot_of_database(db));
+    let slot = slot.ok_or_else(|| {
+        Error::err(format_args!(
+            "the database must be an integer from 0 to 15, and not {spread}, which is spread over all nodes"
+        ))
+    })?;
     let view = cx.hub.cluster.router.view();
     let member = NodeId::parse(&args[3]).and_then(|id| view.table.member(id));
     let member = member.ok_or_else(|| unknown_node(&args[3]))?;

@@ -15,6 +15,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::index::ScanPosition;
 use larder_store::index::scan::ScanCursor;
+use larder_store::shard::ONLY_DB;
 
 /// Entries visited per lock of a shard.
 const ENTRIES_PER_LOCK_MAX: usize = 1024;
@@ -69,7 +70,7 @@ pub(super) fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     });
     while let Some(step) = next.filter(|step| step.slot == local && found < wanted) {
         next = data.with_shard(shard, |shard| {
-            let db = shard.existing_db_mut(0)?;
+            let db = shard.existing_db_mut(ONLY_DB)?;
             let count = (wanted - found).min(ENTRIES_PER_LOCK_MAX);
             // The scan may continue with later slots, whose keys are skipped.
             let (next, _) = db.scanner().scan(step, count, *now_ms, None, |key| {
@@ -117,7 +118,7 @@ fn count_by_slot(cx: &mut Cx<'_>, slots: impl Iterator<Item = Slot>) -> Vec<(Slo
         .filter(|(_, slots)| !slots.is_empty())
     {
         cx.data.with_shard(number, |shard| {
-            let db = shard.existing_db_mut(0);
+            let db = shard.existing_db_mut(ONLY_DB);
             let keys_in = |slot| {
                 db.as_ref()
                     .map_or(0, |db| db.slot_entries(shard_map.slot_in_shard(slot)))

@@ -208,12 +208,12 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         2,
         STALE,
         "1.0.0",
-        "Lists the databases from 1 to 15 that are in use, with their nodes, and the size of this node's own.",
+        "Lists the databases that are in use and live on one node, with their nodes, and the size of this node's own.",
     )
     .tips(NONDETERMINISTIC)
     .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any)))
     .finish(),
-    own_spec("move-database", databases::move_to, 4, "Starts to move one of the databases from 1 to 15 to a node.")
+    own_spec("move-database", databases::move_to, 4, "Starts to move a database to a node, unless it is the spread one.")
     .args(&[Arg::integer("database"), Arg::string("node-id")])
     .reply(Schema::Ok)
     .finish(),

@@ -111,6 +111,7 @@ fn write_larder_fields(
 
     lines.field("cluster_name", name);
     lines.field("cluster_id", cluster);
+    lines.field("cluster_spread_database", cx.hub.keyspace.spread());
 
     let (state, reason) = status.state(!left.is_zero());
     let loading = cx.hub.persistence.load_progress(cx.unix_time());

@@ -8,7 +8,7 @@
 //!   `cluster-announce-replicas` is set.
 //! - An absent member stays listed as failed, as in Redis, also with the slots that wait for it.
 //! - Slots are in ascending order, and adjacent ranges with the same owner are merged.
-//! - The slots of the databases 1 to 15 are left out.
+//! - The slots of the whole databases are left out.
 //! - A host is never empty.
 //! - The map is always complete, because a client would keep a partial one.
 

@@ -22,7 +22,6 @@ use larder_config::store::ConfigReader;
 use larder_hub::Hub;
 use larder_hub::cache::rules::RuleReader;
 use larder_hub::clients::blocked::BlockedKey;
-use larder_hub::clients::flag;
 use larder_hub::clients::write_order::OVERDUE_AFTER;
 use larder_hub::cluster::stalls::LeaseState;
 use larder_hub::memory::resident::Turnover;
@@ -383,10 +382,13 @@ impl Cx<'_> {
         self.hub.cluster.is_enabled() && !self.session.serves_gateway()
     }
 
-    /// Returns whether the client uses the cluster protocol, and so sees database 0 only.
+    /// Returns whether the session has selected the database that a cluster spreads over its nodes.
+    pub(crate) fn is_in_spread_database(&self) -> bool {
+        self.session.db == self.hub.keyspace.spread().number()
+    }
+
+    /// Returns whether the client uses the cluster protocol, and so sees the spread database only.
     pub(crate) fn is_cluster_client(&self) -> bool {
-        let session = &self.session;
-        let knows_databases = session.is_internal() || session.client.has(flag::KNOWS_DATABASES);
-        self.shows_cluster() && !knows_databases
+        self.hub.cluster.is_enabled() && !self.session.knows_databases()
     }
 }

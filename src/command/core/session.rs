@@ -354,12 +354,18 @@ impl Session {
         }
     }
 
+    /// Whether the client would see each database of a cluster by its own number. Any other client
+    /// sees only the spread database, as database 0.
+    pub(crate) fn knows_databases(&self) -> bool {
+        self.serves_gateway() || self.is_internal() || self.client.has(flag::KNOWS_DATABASES)
+    }
+
     /// The database in which the session starts, and for which the number 0 stands.
     pub fn default_database(&self, config: &Config) -> usize {
-        if self.via_gateway() {
-            config.gateway_default_database as usize
-        } else {
+        if self.knows_databases() {
             0
+        } else {
+            config.spread_database().number()
         }
     }
 

@@ -309,7 +309,8 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         match name.as_bytes() {
             b"replace" => replace = true,
             b"db" if cx.hub.cluster.is_enabled() => {
-                to_other_in_cluster = parse_database_number(options.value()?)? != from_db as i64
+                let own_number = if cx.is_cluster_client() { 0 } else { from_db };
+                to_other_in_cluster = parse_database_number(options.value()?)? != own_number as i64
             }
             b"db" => {
                 to_db = existing_database(
@@ -461,7 +462,7 @@ pub fn parse_database_number(text: &[u8]) -> Result<i64, Error> {
 /// none.
 pub fn existing_database(config: &Config, session: &Session, number: i64) -> Result<usize, Error> {
     match u64::try_from(number) {
-        Ok(0) if !session.in_script => Ok(session.default_database(config)),
+        Ok(0) => Ok(session.default_database(config)),
         Ok(number) if number < config.databases => Ok(number as usize),
         _ => Err(Error::DbOutOfRange),
     }

@@ -23,7 +23,7 @@
 //! differ between processes, so a slot whose epoch has changed starts over. Neither a migration nor
 //! a restart therefore costs a key.
 //!
-//! In a cluster, the databases 1 to 15 have one slot each, which is slot 0 in their cursors. Their
+//! In a cluster, the whole databases have one slot each, which is slot 0 in their cursors. Their
 //! only shard is locked for the whole command, or for a slice of KEYS.
 
 use crate::core::context::Cx;

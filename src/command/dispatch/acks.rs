@@ -4,9 +4,9 @@
 //! A reply waits for the last change of its slot, even if another client has made it. So a client
 //! that failed to take a lock has not seen a state that a crash can undo.
 //!
-//! Only a plain SET, or the like such as SETEX and MSET, that creates its keys in database 0 does
-//! not wait, so a crash never brings back an old value. Applications keep queues in the other
-//! databases, whose loss is more than a miss.
+//! Only a plain SET, or the like such as SETEX and MSET, that creates its keys in the spread
+//! database does not wait, so a crash never brings back an old value. Applications keep queues in
+//! the other databases, whose loss is more than a miss.
 //!
 //! While a replica does not respond, a write that must not run twice waits before it runs. Its
 //! client may time out and retry.
@@ -26,7 +26,7 @@ use crate::core::session::Session;
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::core::spec::rules::MultiRule;
 use crate::core::spec::{CommandGroup, Spec};
-use larder_base::slot::{Slot, slot_in};
+use larder_base::slot::Slot;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_table::SlotRange;
 use larder_config::choices::WriteAcks;
@@ -61,7 +61,7 @@ fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     let waits = match mode {
         WriteAcks::Auto => {
             misses_copy
-                || cx.session.db != 0
+                || !cx.is_in_spread_database()
                 || spec.acks.waits(args)
                 || cx.hub.replication.is_lagging()
                 || spec.overwrites && has_old_copy(cx)
@@ -284,8 +284,10 @@ pub(crate) fn check(
 
     let config = worker.config.snapshot();
     let required = config.required_replicas();
+    let shard_map = hub.keyspace.map_of(db);
+    let is_whole = shard_map.database_slot().is_some();
     let waits = match config.cluster_write_acks {
-        WriteAcks::Auto => command.is_nested || db != 0 || spec.acks.waits(args),
+        WriteAcks::Auto => command.is_nested || is_whole || spec.acks.waits(args),
         mode => mode == WriteAcks::All,
     };
     let needs_room =
@@ -295,7 +297,9 @@ pub(crate) fn check(
     let replicas = |slot: u16| view.table.in_sync(slot).map(|member| member.id);
     if !spec.has_keys() {
         let is_written = |range: &&SlotRange| {
-            !spec.whole_database || Slot::new(range.start).is_some_and(|slot| slot.database() == db)
+            !spec.whole_database
+                || Slot::new(range.start)
+                    .is_some_and(|slot| shard_map.spread().database_of(slot) == db)
         };
         let mut written = view.table.owned_ranges(view.node_id).filter(is_written);
         let is_lacking = written.any(|range| replicas(range.start).count() < required);
@@ -309,7 +313,7 @@ pub(crate) fn check(
     let mut result = Ok(());
     // A command whose keys are unknown will fail.
     let _ = keys::for_each_key(spec, args, |at, _| {
-        let slot = slot_in(db, &args[at]);
+        let slot = shard_map.slot_of(&args[at]);
         if result.is_err() || !view.is_local(slot) {
             return;
         }

@@ -102,7 +102,7 @@ fn check_memory(
     command: &Command,
     args: Args<'_>,
 ) -> Result<(), AdmitError> {
-    if session.db != 0 && is_on_other_node(&worker.hub, session.db) {
+    if is_on_other_node(&worker.hub, session.db) {
         return Ok(());
     }
 
@@ -200,6 +200,7 @@ fn make_room_for_large(
 
 /// Returns whether this node does not serve a database. A gateway still queues the commands of its
 /// transactions.
+#[inline]
 fn is_on_other_node(hub: &Hub, db: usize) -> bool {
     hub.keyspace
         .map_of(db)
@@ -218,9 +219,8 @@ fn evict(
     wanted_bytes: usize,
 ) -> Result<(), AdmitError> {
     let keyspace = &worker.hub.keyspace;
-    // The databases 1 to 15 of a node leave the last eighth to other keys.
-    let is_bounded =
-        db != 0 && keyspace.map_of(db).database_slot().is_some() && keyspace.is_full_for(db);
+    // The whole databases of a node leave the last eighth to other keys.
+    let is_bounded = keyspace.map_of(db).database_slot().is_some() && keyspace.is_full_for(db);
     let spared_bytes = if is_bounded {
         keyspace.ledger.budget().last_eighth() as usize
     } else {

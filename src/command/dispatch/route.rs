@@ -1,7 +1,7 @@
 //! Decides whether this node may run a command: its keys or shard channels share a slot, the node
 //! serves that slot, and its lease is valid. Without a lease, the command waits for the next one.
 //!
-//! In a database from 1 to 15, all keys share the database's slot, and so do the commands on all of
+//! In a whole database, all keys share the database's slot, and so do the commands on all of
 //! its keys.
 //!
 //! The check runs twice. The first one rejects most requests before any lock is taken. The second
@@ -302,10 +302,10 @@ pub(crate) fn changes_all_keys(command: &Command) -> bool {
         && spec.gateway != GatewayRule::WholeCluster
 }
 
-/// Returns whether a command of a transaction or script in database `db` changes all keys of
-/// several slots, and so must wait as for [`changes_all_keys`].
-pub(crate) fn changes_all_slots(command: &Command, db: usize) -> bool {
-    changes_all_keys(command) && (db == 0 || !command.spec.whole_database)
+/// Returns whether a command of a transaction or script changes all keys of several slots, and so
+/// must wait as for [`changes_all_keys`]. `is_spread` says that it runs in the spread database.
+pub(crate) fn changes_all_slots(command: &Command, is_spread: bool) -> bool {
+    changes_all_keys(command) && (is_spread || !command.spec.whole_database)
 }
 
 /// Retries a command, or rejects it after the longest pause. `execute` resets the start of the
@@ -332,7 +332,7 @@ pub(crate) fn needs_one_node(command: &Command, within: &str) -> Error {
     };
     Error::err(format_args!(
         "{name} is not allowed in a {within} through the gateway: it concerns the keys of all nodes. Send it outside \
-         the {within}, or {way_out} a database from 1 to 15"
+         the {within}, or {way_out} another database"
     ))
 }
 
@@ -368,7 +368,7 @@ pub(crate) enum DataScope {
     Nothing,
     /// Data, but no named key.
     Node,
-    /// Keys or shard channels of one slot, or a database from 1 to 15.
+    /// Keys or shard channels of one slot, or a whole database.
     Slot(Slot),
 }
 
@@ -380,8 +380,8 @@ pub(crate) fn data_scope(
     args: Args<'_>,
 ) -> Result<DataScope, Error> {
     let spec = command.spec;
-    if session.db != 0
-        && let Some(slot) = database_slot(session, spec)
+    if let Some(slot) = worker.hub.keyspace.map_of(session.db).database_slot()
+        && uses_database(session, spec)
     {
         return Ok(DataScope::Slot(slot));
     }
@@ -424,21 +424,19 @@ pub(crate) fn data_scope(
     }
 }
 
-/// Returns the slot of the session's database, if the command or its transaction uses that
-/// database. In a transaction, shard channels count as its keys, and commands such as INFO concern
-/// its node.
-fn database_slot(session: &Session, spec: &Spec) -> Option<Slot> {
+/// Returns whether the command or its transaction uses the session's whole database. In a
+/// transaction, shard channels count as its keys, and commands such as INFO concern its node.
+fn uses_database(session: &Session, spec: &Spec) -> bool {
     let needs_slot =
         |spec: &Spec| spec.uses_database() || spec.has_routing_args() || spec.follows_database;
-    let is_used = match &session.transaction {
+    match &session.transaction {
         Some(transaction) if spec.multi == MultiRule::Exec => transaction
             .queue
             .iter()
             .any(|(command, _)| needs_slot(command.spec)),
         Some(_) => needs_slot(spec),
         None => spec.uses_database(),
-    };
-    Slot::of_database(session.db).filter(|_| is_used)
+    }
 }
 
 #[derive(Default)]

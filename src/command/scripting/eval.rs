@@ -353,8 +353,11 @@ pub(crate) fn permissions(
     let no_writes = flags.has(ScriptFlags::NO_WRITES);
     let allow_oom = flags.has(ScriptFlags::ALLOW_OOM);
     if !is_compat {
-        // A database from 1 to 15 is whole on one node.
-        if flags.has(ScriptFlags::NO_CLUSTER) && cx.worker.is_cluster_member && cx.session.db == 0 {
+        // Each other database is whole on one node.
+        if flags.has(ScriptFlags::NO_CLUSTER)
+            && cx.worker.is_cluster_member
+            && cx.is_in_spread_database()
+        {
             return Err(Error::Fixed(
                 "ERR Can not run script on cluster, 'no-cluster' flag is set.",
             ));

@@ -23,7 +23,7 @@ use crate::dispatch::route;
 use crate::dispatch::{locks, missing_database, run};
 use crate::scripting::caught_errors::CaughtErrors;
 use crate::scripting::run_control::{self, ScriptRun};
-use larder_base::slot::{Slot, slot_in};
+use larder_base::slot::Slot;
 use larder_cluster::routing::SlotLocation;
 use larder_hub::cluster::counters::increment;
 use larder_resp::args::Args;
@@ -167,7 +167,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
 
         let writes = command.spec.has(WRITE) || command.spec.has(MAY_REPLICATE);
         let changes_all = self.cx.worker.is_cluster_member
-            && route::changes_all_slots(command, self.cx.session.db);
+            && route::changes_all_slots(command, self.cx.is_in_spread_database());
 
         self.script_run.before_command(self.cx);
         let mut outcome = self.lock_command_shards(command, args);
@@ -300,7 +300,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         }
         self.cx.worker.touched_data = true;
 
-        let is_spread = self.cx.session.db == 0;
+        let is_spread = self.cx.is_in_spread_database();
         let serves_gateway = self.cx.session.serves_gateway();
         // The client takes the gateway for one server, and would not notice that most keys were
         // left out.
@@ -330,7 +330,12 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         let mut first = None;
         let mut differ = false;
         let visited = keys::for_each_key(command.spec, args, |at, _| {
-            let slot = slot_in(self.cx.session.db, &args[at]);
+            let slot = self
+                .cx
+                .hub
+                .keyspace
+                .map_of(self.cx.session.db)
+                .slot_of(&args[at]);
             differ |= *first.get_or_insert(slot) != slot;
         });
         let Ok(()) = visited else { return Ok(()) };
@@ -382,11 +387,15 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
     /// used.
     fn enter_slots(&mut self, command: &Command, args: Args<'_>) -> bool {
         let mut slots = SmallVec::<[Slot; 4]>::new();
-        let db = self.cx.session.db;
-        slots.extend(Slot::of_database(db).filter(|_| command.spec.whole_database));
+        let shard_map = self.cx.hub.keyspace.map_of(self.cx.session.db);
+        slots.extend(
+            shard_map
+                .database_slot()
+                .filter(|_| command.spec.whole_database),
+        );
         // The handler refuses malformed commands.
         let _ = keys::for_each_key(command.spec, args, |at, _| {
-            slots.push(slot_in(db, &args[at]))
+            slots.push(shard_map.slot_of(&args[at]))
         });
         for slot in slots {
             if !self.is_slot_accessible(slot) {

@@ -44,7 +44,7 @@ impl Pipeline {
                 let key = UpstreamKey {
                     address: member.peer_address,
                     proto,
-                    database: target.database(),
+                    database: target.database(view.table.spread),
                 };
                 let upstream = self.upstream_for(context.upstreams, key, kind);
                 upstream.is_full(self.backpressure_bytes)

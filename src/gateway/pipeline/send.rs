@@ -54,7 +54,7 @@ impl Pipeline {
                 .is_some_and(|owner| view.table.lists_as_dead(owner.process()));
 
             // The audit log names the client of a flush or of a command for a whole node. A
-            // transaction in one of the databases 1 to 15 may contain a flush.
+            // transaction in a whole database may contain a flush.
             let may_be_logged = part
                 .slot()
                 .is_none_or(|slot| !slot.is_hash_slot() && part.requests > 1);
@@ -155,7 +155,7 @@ impl Pipeline {
         let key = UpstreamKey {
             address,
             proto,
-            database: part.target.database(),
+            database: part.target.database(view.table.spread),
         };
 
         if kind == RequestKind::Blocking {

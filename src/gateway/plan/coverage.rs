@@ -152,7 +152,7 @@ impl Coverage {
             client,
             Removal {
                 request: self.request.as_args(),
-                db: 0,
+                db: hub.keyspace.spread().number(),
                 keys,
                 began,
             },

@@ -214,7 +214,7 @@ pub(crate) fn plan(
         },
         (None, GatewayRule::TwoSlots(rule)) => {
             let find_database = |number| existing_database(worker.config(), session, number);
-            KeyTransfer::new(rule, args, session.db, find_database)
+            KeyTransfer::new(rule, args, session.db, view.table.spread, find_database)
                 .map_or_else(GatewayPlan::Refused, GatewayPlan::Transfer)
         }
         (None, _) => GatewayPlan::Refused(Error::GatewayCrossSlot),

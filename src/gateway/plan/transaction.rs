@@ -1,5 +1,6 @@
-//! Transactions with keys of several slots in database 0: the gateway runs one transaction for each
-//! slot, and puts the replies back in order. Each of these parts is atomic, the whole is not.
+//! Transactions with keys of several slots in the spread database: the gateway runs one transaction
+//! for each slot, and puts the replies back in order. Each of these parts is atomic, the whole is
+//! not.
 //!
 //! A job queue writes a job, then pushes its id, and a worker must not see the id first. So the
 //! parts run in [waves](Wave), each after all earlier parts have succeeded. A slot is in one part,

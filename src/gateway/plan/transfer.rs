@@ -11,7 +11,7 @@
 
 use super::merge::read_bulk;
 use larder_base::num::{parse_i64, parse_u64};
-use larder_base::slot::{Slot, slot_in};
+use larder_base::slot::{Slot, SpreadDatabase};
 use larder_command::core::link::{ClockReadings, LinkMessage};
 use larder_command::core::options::Options;
 use larder_command::core::spec::rules::TransferRule;
@@ -74,6 +74,7 @@ impl KeyTransfer {
         rule: TransferRule,
         args: Args<'_>,
         source_db: usize,
+        spread: SpreadDatabase,
         find_database: impl Fn(i64) -> Result<usize, Error>,
     ) -> Result<Self, Error> {
         let source = &args[1];
@@ -100,9 +101,9 @@ impl KeyTransfer {
         Ok(Self {
             rule,
             source: source.into(),
-            source_slot: slot_in(source_db, source),
+            source_slot: spread.slot_in(source_db, source),
             destination: destination.into(),
-            destination_slot: slot_in(destination_db, destination),
+            destination_slot: spread.slot_in(destination_db, destination),
             replaces,
         })
     }
@@ -228,7 +229,7 @@ mod tests {
 
     fn transfer(rule: TransferRule, line: &str) -> Result<KeyTransfer, Error> {
         let args = OwnedArgs::from_slices(&line.split(' ').collect::<Vec<_>>());
-        KeyTransfer::new(rule, args.as_args(), 0, |number| {
+        KeyTransfer::new(rule, args.as_args(), 0, Default::default(), |number| {
             usize::try_from(number).or(Err(Error::DbOutOfRange))
         })
     }

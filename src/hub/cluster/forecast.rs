@@ -44,7 +44,10 @@ impl Hub {
         let mut sizes = status.sizes.clone();
         let own = sizes.entry(status.node_id).or_default();
         own.memory = node_memory(&self.keyspace);
-        if let Some(keys) = self.keyspace.entries_unless_busy(0) {
+        if let Some(keys) = self
+            .keyspace
+            .entries_unless_busy(view.table.spread.number())
+        {
             let slots = view.table.owned_slots(status.node_id).hash_part().len() as u64;
             own.key_count = KeyCount { keys, slots };
         }

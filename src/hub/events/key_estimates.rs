@@ -1,8 +1,8 @@
 //! The estimated keys of each slot, for the texts of events.
 //!
 //! A node knows only its own keys, and those of a failed node are gone with it. So each node
-//! announces its numbers of keys, and the others estimate that those of database 0 are spread
-//! evenly over its hash slots.
+//! announces its numbers of keys, and the others estimate that those of the spread database are
+//! spread evenly over its hash slots.
 
 use std::collections::BTreeMap;
 
@@ -49,8 +49,9 @@ impl KeyEstimates {
         .collect()
     }
 
-    /// Records the keys that a member has announced for database 0 and for the other `databases`,
-    /// by their numbers. Counts are left out if the slots of the member have changed since then.
+    /// Records the keys that a member has announced for the spread database and for the other
+    /// `databases`, by their numbers. Counts are left out if the slots of the member have changed
+    /// since then.
     pub fn note(
         &mut self,
         table: &SlotTable,
@@ -64,7 +65,7 @@ impl KeyEstimates {
             self.set(&hash_slots, count.keys as f32 / count.slots as f32);
         }
         for slot in owned.database_part().iter() {
-            if let Some(keys) = databases.get(&slot.database()) {
+            if let Some(keys) = databases.get(&table.spread.database_of(slot)) {
                 self.0[usize::from(slot.number())] = *keys as f32;
             }
         }
@@ -87,7 +88,7 @@ impl KeyEstimates {
 
     /// Slots as in `5 slots with about 1,200 keys and database 1 with about 30 keys`. Those without
     /// an estimate are followed by `if_unknown`.
-    pub fn describe(&self, slots: &SlotSet, if_unknown: &str) -> String {
+    pub fn describe(&self, table: &SlotTable, slots: &SlotSet, if_unknown: &str) -> String {
         let with_keys = |subject: String, keys: u64| match keys {
             0 => format!("{subject}{if_unknown}"),
             keys => format!("{subject} with about {}", counted(two_digits(keys), "key")),
@@ -102,7 +103,7 @@ impl KeyEstimates {
         }
         for slot in slots.database_part().iter() {
             parts.push(with_keys(
-                format!("database {}", slot.database()),
+                format!("database {}", table.spread.database_of(slot)),
                 self.sum([slot].into_iter()),
             ));
         }

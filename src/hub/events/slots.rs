@@ -34,11 +34,11 @@ impl Rebalance {
         let cancelled = self.planned.without(&moved);
 
         let took = duration(millis(now.since(self.began_at)));
-        let moved = keys.describe(&moved, "");
+        let moved = keys.describe(table, &moved, "");
         let text = if cancelled.is_empty() {
             format!("the rebalance moved {moved} in {took}")
         } else {
-            let cancelled = keys.describe(&cancelled, "");
+            let cancelled = keys.describe(table, &cancelled, "");
             format!("the rebalance was cancelled for {cancelled}; it moved {moved} in {took}")
         };
         let id = format!("rebalanced-{}", self.id);
@@ -98,7 +98,10 @@ impl SlotWatch {
             .map(|range| range.epoch)
             .max()
             .unwrap_or_default();
-        let text = format!("a rebalance began to move {}", keys.describe(&moving, ""));
+        let text = format!(
+            "a rebalance began to move {}",
+            keys.describe(after, &moving, "")
+        );
         self.rebalance = Some(Rebalance {
             id,
             began_at: now,

@@ -49,7 +49,7 @@ pub struct Overview {
     pub nodes: Vec<NodeRow>,
     /// Ascending runs that cover the 16,384 hash slots; empty for a single server.
     pub slots: Vec<SlotRun>,
-    /// The used databases from 1 to 15 of a cluster.
+    /// The used whole databases of a cluster.
     pub databases: Vec<DatabaseRow>,
     /// The most requested first.
     pub hot_keys: Vec<HotKey>,
@@ -198,7 +198,7 @@ pub struct SlotRun {
     pub target: Option<usize>,
 }
 
-/// One of the databases 1 to 15, which lives on one node. Nodes are as in [`SlotRun`].
+/// A whole database, which lives on one node. Nodes are as in [`SlotRun`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatabaseRow {
     pub db: usize,

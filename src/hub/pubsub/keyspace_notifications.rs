@@ -6,12 +6,13 @@
 //!
 //! In a cluster, the events also go to the other nodes whose gateways
 //! [want them](super::event_demand). A subscriber at the client port gets only those of its own
-//! node, as in Redis Cluster.
+//! node, as in Redis Cluster, and knows the spread database by the number 0.
 
 use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use crate::clients::{Client, flag};
 use crate::pubsub::PubSub;
 use crate::pubsub::keyspace_events::{EventDispatcher, KeyspaceEvent};
 use larder_base::clock::{Clock, UnixTime};
@@ -51,18 +52,31 @@ fn publish(pubsub: &PubSub, config: &ConfigStore, now: UnixTime, change: &Keyspa
     let limits = &config.client_output_buffer_limit;
     let event = change.name.as_bytes();
     let key = &*change.key;
+    let spread = config.spread_database().number();
+    let has_one_number = spread == 0 || change.db != spread && change.db != 0;
+
     for (bit, prefix, name, message) in [
         (KeyspaceEvents::KEYSPACE, &b"__keyspace@"[..], key, event),
         (KeyspaceEvents::KEYEVENT, &b"__keyevent@"[..], event, key),
     ] {
         if enabled & bit != 0 {
-            let mut channel: SmallVec<[u8; 128]> = SmallVec::new();
-            channel.extend_from_slice(prefix);
-            channel.extend_from_slice(IntegerText::new().format(change.db as i64));
-            channel.extend_from_slice(b"__:");
-            channel.extend_from_slice(name);
-            pubsub.publish(&channel, message, limits, now);
+            let channel_of = |db: usize| {
+                let mut channel: SmallVec<[u8; 128]> = SmallVec::new();
+                channel.extend_from_slice(prefix);
+                channel.extend_from_slice(IntegerText::new().format(db as i64));
+                channel.extend_from_slice(b"__:");
+                channel.extend_from_slice(name);
+                channel
+            };
+
+            let channel = channel_of(change.db);
+            let is_receiver = |client: &Client| has_one_number || client.has(flag::GATEWAY);
+            pubsub.publish_to(is_receiver, &channel, message, limits, now);
             pubsub.forward.publish_event(&channel, message);
+            if !has_one_number && change.db == spread {
+                let is_receiver = |client: &Client| !client.has(flag::GATEWAY);
+                pubsub.publish_to(is_receiver, &channel_of(0), message, limits, now);
+            }
         }
     }
 }

@@ -161,7 +161,7 @@ impl<'a> Layout<'a> {
             if let Some(range) = self.table.range_containing(slot.number()) {
                 let SlotRun { owner, target, .. } = self.run_of(range);
                 rows.push(DatabaseRow {
-                    db: slot.database(),
+                    db: self.table.spread.database_of(slot),
                     owner,
                     target,
                 });

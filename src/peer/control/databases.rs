@@ -20,7 +20,8 @@ pub(crate) async fn place_requested(node: Arc<Node>) {
     loop {
         for slot in node.hub().cluster.requested_placements().await.iter() {
             if let Err(error) = place(&node, slot, None).await {
-                tracing::debug!("cannot place database {} yet: {error}", slot.database());
+                let db = node.hub().keyspace.spread().database_of(slot);
+                tracing::debug!("cannot place database {db} yet: {error}");
             }
         }
     }
@@ -57,7 +58,10 @@ async fn place(node: &Node, slot: Slot, wanted: Option<NodeId>) -> Result<(), Ad
         match node.tables().submit(TableChange::PlaceDatabase(new)).await {
             Ok(version) => {
                 let name = table.member(owner).map_or("", |member| &member.name);
-                tracing::info!("placed database {} on {name}", slot.database());
+                tracing::info!(
+                    "placed database {} on {name}",
+                    table.spread.database_of(slot)
+                );
                 node.tables().wait_for_version(version).await;
             }
             Err(SubmitError::Rejected(_)) => node.tables().refresh().await,

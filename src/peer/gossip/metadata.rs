@@ -49,7 +49,7 @@ pub struct NodeMetadata {
     pub memory: NodeMemory,
     /// Other nodes estimate with it the keys that are moved or lost.
     pub key_count: KeyCount,
-    /// The same for the databases from 1 to 15 that the node owns, by their numbers.
+    /// The same for the whole databases that the node owns, by their numbers.
     pub database_keys: BTreeMap<usize, u64>,
     /// Number of the last step of its wall clock while that is recent, and 0 afterwards. `None`
     /// before the first one.

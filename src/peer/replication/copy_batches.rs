@@ -1,6 +1,6 @@
 //! Batches of first copies to one replica: their size, their order, and the backoff after failures.
 //!
-//! Each of the databases 1 to 15 is a batch of its own, because records name no database. They are
+//! Each whole database is a batch of its own, because records name no database. They are
 //! copied before the hash slots: the loss of a queue costs more than a miss.
 
 use std::sync::Arc;

@@ -17,7 +17,6 @@ use tokio::time::sleep;
 
 use crate::task_yield::yield_to_others;
 use larder_base::lock::Mutex;
-use larder_base::slot::slot_in;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
 use larder_hub::tracking::SlotLoss;
@@ -66,7 +65,7 @@ pub async fn run(hub: Arc<Hub>, notifier: Arc<SlotLossNotifier>) {
         notifier.wake.notified().await;
         let PendingSlots { lost, resumed } = std::mem::take(&mut *notifier.slots.lock());
         wake_blocked(&hub, |db, key| {
-            let slot = slot_in(db, key);
+            let slot = hub.keyspace.map_of(db).slot_of(key);
             lost.contains(slot) || resumed.contains(slot)
         })
         .await;

@@ -176,10 +176,15 @@ impl SlotOwnership {
     }
 
     /// Makes a table the newest one if it is later and of the same cluster. Returns whether it is.
-    /// A table of a later generation ends the lease of this node.
+    /// A table of a later generation ends the lease of this node, and one with another spread
+    /// database ends its process.
     pub(crate) fn receive(&self, table: &Arc<SlotTable>) -> bool {
         self.newest.send_if_modified(|newest| {
             if !is_successor(table, newest, self.known_cluster) {
+                return false;
+            }
+            if let Err(reason) = table.check_spread(self.hub.keyspace.spread()) {
+                self.hub.shutdown_signal.fail(reason.to_string());
                 return false;
             }
             if table.generation > newest.generation {
@@ -618,6 +623,7 @@ mod tests {
         table
             .apply(&TableChange::Bootstrap {
                 cluster: ClusterId(cluster),
+                spread: Default::default(),
                 members: Vec::new(),
                 replicas: 0,
             })

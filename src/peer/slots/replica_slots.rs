@@ -207,7 +207,7 @@ impl SlotOwnership {
         let replica_slots = state.copies.states.slots(LocalCopy::is_current);
         let lost = replica_slots
             .iter()
-            .filter(|slot| databases >> slot.database() & 1 != 0)
+            .filter(|slot| databases >> self.hub.keyspace.spread().database_of(*slot) & 1 != 0)
             .collect();
         self.discard(state, &lost);
     }

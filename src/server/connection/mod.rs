@@ -142,8 +142,8 @@ impl Connection {
         login::connect(&guard.context.hub, &mut session);
         if listener_kind == ListenerKind::Gateway {
             session.origin = Origin::Gateway(GatewaySession::default());
-            session.select(session.default_database(&guard.context.hub.config.load()));
         }
+        session.select(session.default_database(&guard.context.hub.config.load()));
 
         session.client.set(flag::GATEWAY, session.via_gateway());
         session

@@ -3,7 +3,7 @@
 //! Each slot is saved as it was at one moment, in all databases. Most slots take one hold of the
 //! shard's lock. A larger slot takes several, and in between a write first saves the old state of
 //! its key (copy-before-write). An RDB file cannot replace or remove a key, so the dirty keys of a
-//! migration would not do. On a cluster node, each of the databases 1 to 15 is one slot.
+//! migration would not do. On a cluster node, each whole database is one slot.
 //!
 //! ```text
 //! walk          the order of slots and databases

@@ -267,7 +267,7 @@ fn a_swap_interrupts_an_open_slot() {
 /// A keyspace of a cluster node, and the shard of its database 3.
 fn with_databases() -> (Keyspace, usize) {
     let keyspace = Keyspace::new(
-        ShardMap::seeded(0, 1).with_databases(),
+        ShardMap::seeded(0, 1).with_databases(Default::default()),
         Policy::NoEviction,
         0,
         1,

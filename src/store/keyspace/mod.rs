@@ -47,6 +47,7 @@ use larder_base::budget::Budget;
 use larder_base::limits::{DATABASES_MAX, SHARDS_MAX};
 use larder_base::lock::{Mutex, RwLock, debug_assert_may_wait_for_shards};
 use larder_base::slot::Slot;
+use larder_base::slot::SpreadDatabase;
 
 /// Longest wait of background work for a shard. Ordinary commands hold one for microseconds.
 pub const BACKGROUND_LOCK_WAIT: Duration = Duration::from_millis(2);
@@ -85,6 +86,7 @@ pub enum PendingWork {
 pub struct Keyspace {
     /// The map of each database.
     shard_maps: [ShardMap; DATABASES_MAX],
+    spread_map: ShardMap,
     pub(super) shards: Box<[SharedShard]>,
     pub ledger: Ledger,
     /// Highest memory usage at any maintenance tick.
@@ -159,6 +161,7 @@ impl Keyspace {
 
         let keyspace = Self {
             reports: Reports::new(shard_map.shards(), policy),
+            spread_map: shard_map.clone(),
             shard_maps: std::array::from_fn(|db| shard_map.of_database(db)),
             shards,
             ledger: Ledger::new(REUSABLE_MIN_BYTES * shard_map.hash_shards()),
@@ -191,10 +194,21 @@ impl Keyspace {
         keyspace
     }
 
-    /// The map of database 0, and on a single server of all databases.
+    /// The map of the spread database, and on a single server of all databases.
     #[inline]
     pub fn shard_map(&self) -> &ShardMap {
-        self.map_of(0)
+        &self.spread_map
+    }
+
+    /// The database that a cluster spreads over its nodes; 0 on a single server.
+    #[inline]
+    pub fn spread(&self) -> SpreadDatabase {
+        self.spread_map.spread()
+    }
+
+    /// The map of the database that has a slot.
+    pub fn map_of_slot(&self, slot: Slot) -> &ShardMap {
+        self.map_of(self.spread().database_of(slot))
     }
 
     /// The distribution of a database's keys over slots and shards.

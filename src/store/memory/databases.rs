@@ -1,4 +1,4 @@
-//! The memory of the databases 1 to 15 on a cluster node.
+//! The memory of the whole databases on a cluster node.
 //!
 //! A database cannot spread over more nodes, so without a bound it would displace the node's hash
 //! slots and the copies of other nodes' slots. Yet it may use memory that they leave free, as on a
@@ -21,7 +21,8 @@ impl Keyspace {
     #[inline]
     pub fn is_full_for(&self, db: usize) -> bool {
         self.ledger.is_full()
-            || db != 0 && self.outgrown_bytes(self.map_of(db).database_shards().start) > 0
+            || db != self.spread().number()
+                && self.outgrown_bytes(self.map_of(db).database_shards().start) > 0
     }
 
     /// Bytes of the database with this slot on a cluster node, without free cells. It takes no
@@ -31,7 +32,7 @@ impl Keyspace {
             .cast_unsigned()
     }
 
-    /// As [`Self::database_bytes`], for the databases 1 to 15 together, whether the node owns or
+    /// As [`Self::database_bytes`], for the whole databases together, whether the node owns or
     /// replicates them.
     pub fn all_databases_bytes(&self) -> u64 {
         (self.shard_map().hash_shards()..self.shards())

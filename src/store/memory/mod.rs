@@ -11,7 +11,7 @@
 //! stats          counters for memory and removals
 //! ledger         the accounts of all memory, and the limit
 //! reclaimer      frees memory: it compresses and evicts
-//! databases      the part of the limit for the databases 1 to 15 of a cluster node
+//! databases      the part of the limit for the whole databases of a cluster node
 //! ```
 
 pub mod arena;

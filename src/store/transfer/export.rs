@@ -98,9 +98,12 @@ impl SlotExport {
     pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Option<Self> {
         let shard_map = keyspace.shard_map();
         let unscanned = slots.iter().copied().collect();
-        let database = slots.first().map_or(0, |slot| slot.database());
+        let spread = keyspace.spread();
+        let database = spread.database_of(slots.first().copied().unwrap_or(Slot::FIRST));
         debug_assert!(
-            slots.iter().all(|slot| slot.database() == database),
+            slots
+                .iter()
+                .all(|slot| spread.database_of(*slot) == database),
             "records name no database"
         );
         let mut export = Self {

@@ -20,7 +20,7 @@ use crate::compression::{DetachedValue, Dictionary};
 use crate::db::put::NewValue;
 use crate::db::{Db, Found};
 use crate::entry::{AccessStats, Metadata};
-use crate::key::Key;
+use crate::key::{Key, ShardMap};
 use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::{Keyspace, OutOfMemory};
 use crate::memory::arena::ArenaFull;
@@ -112,8 +112,6 @@ impl From<&Key<'_>> for LostKey {
 pub struct IncomingSlots {
     /// Ascending.
     slots: Vec<Slot>,
-    /// The database of the slots.
-    database: usize,
     /// The keys arrive in bulk, and not in the order of their writes.
     is_copy: bool,
     /// The dictionary of the records with stored bytes. Without one, such records are malformed.
@@ -254,14 +252,18 @@ impl IncomingSlots {
         let mut slots: Vec<Slot> = slots.into_iter().collect();
         slots.sort_unstable();
         Self {
-            database: slots.first().map_or(0, |slot| slot.database()),
             slots,
             ..Self::default()
         }
     }
 
+    /// The map of the slots' database.
+    fn shard_map<'a>(&self, keyspace: &'a Keyspace) -> &'a ShardMap {
+        keyspace.map_of_slot(self.slots.first().copied().unwrap_or(Slot::FIRST))
+    }
+
     fn key<'a>(&self, keyspace: &Keyspace, name: &'a [u8]) -> Key<'a> {
-        keyspace.map_of(self.database).key(name)
+        self.shard_map(keyspace).key(name)
     }
 
     /// Records the clock difference: the next records were sent at `sent_ms` by the source's clock,
@@ -346,7 +348,7 @@ impl IncomingSlots {
             }
             Record::Checkpoint { .. } => self.apply_checkpoints(keyspace, records),
             Record::Clear { slot } => {
-                let shard_map = keyspace.map_of(self.database);
+                let shard_map = self.shard_map(keyspace);
                 if self
                     .partial_collection
                     .as_ref()

@@ -7,7 +7,7 @@
 //! Reads are no changes. Their records gather apart, and join a changeset only when the reader of
 //! the log asks for that, or when they are many. So they cause no message of their own.
 //!
-//! Each of the databases 1 to 15 of a cluster has one shard, and so one log for transactions over
+//! Each whole database of a cluster has one shard, and so one log for transactions over
 //! any of its keys.
 //!
 //! The log is bounded. A replica that needs changesets beyond the bounds must copy its slots again.

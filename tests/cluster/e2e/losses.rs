@@ -1,10 +1,10 @@
 //! A loss of slots or databases is reported with its keys: in the events, the status and the
 //! metrics.
 
+use larder::base::slot::SpreadDatabase;
 use std::fs;
 use std::net::SocketAddr;
 
-use larder::base::slot::Slot;
 use larder::cluster::slot_set::SlotSet;
 use larder::hub::events::EventKind;
 use larder::hub::events::key_estimates::KeyEstimates;
@@ -41,7 +41,7 @@ fn start_filled(nodes: usize, flags: &[&str]) -> Cluster {
         let keys = KeyEstimates::from_runs(&record.keys);
         // A node does not announce the last percent.
         keys.sum(SlotSet::hash_slots().iter()) >= KEYS * 985 / 1000
-            && keys.sum(Slot::of_database(1).into_iter()) == DATABASE_KEYS
+            && keys.sum(SpreadDatabase::default().slot_of_database(1).into_iter()) == DATABASE_KEYS
     };
     cluster.wait("all nodes have saved the numbers of keys", || {
         (0..nodes).all(has_saved_counts)

@@ -1,6 +1,7 @@
 //! Commands in the databases 1 to 15, on the node that serves them. All that works on a single
 //! server works there.
 
+use larder::base::slot::SpreadDatabase;
 use std::collections::BTreeSet;
 use std::iter::repeat_with;
 use std::net::SocketAddr;
@@ -43,7 +44,9 @@ impl Owner {
 }
 
 fn slot(db: usize) -> Slot {
-    Slot::of_database(db).expect("a database")
+    SpreadDatabase::default()
+        .slot_of_database(db)
+        .expect("a database")
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! A database that grows on a cluster node, beside the cache in database 0 and other databases.
 
+use larder::base::slot::SpreadDatabase;
 use std::sync::Arc;
 
 use larder::base::clock::BootTime;
 use larder::base::rules::definition::parse_lines;
-use larder::base::slot::{Slot, slot_of};
+use larder::base::slot::slot_of;
 use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::SlotTable;
@@ -73,10 +74,11 @@ fn read(node: &mut EmbeddedServer, db: usize, prefix: &str, count: usize) -> usi
 }
 
 fn percent_of_limit(node: &EmbeddedServer, db: usize) -> u64 {
-    node.hub
-        .keyspace
-        .database_bytes(Slot::of_database(db).expect("a database"))
-        * 100
+    node.hub.keyspace.database_bytes(
+        SpreadDatabase::default()
+            .slot_of_database(db)
+            .expect("a database"),
+    ) * 100
         / LIMIT_BYTES
 }
 

@@ -1,5 +1,6 @@
 //! Replicas of the databases 1 to 15, on two nodes with different numbers of hash shards.
 
+use larder::base::slot::SpreadDatabase;
 use std::sync::Arc;
 
 use larder::base::clock::BootTime;
@@ -30,7 +31,9 @@ struct Database {
 
 impl Database {
     async fn new(pair: &Pair, number: usize) -> Self {
-        let slot = Slot::of_database(number).expect("a database from 1 to 15");
+        let slot = SpreadDatabase::default()
+            .slot_of_database(number)
+            .expect("another database");
         let serves = |node: &Arc<Node>| node.hub().cluster.router.serves(slot);
         eventually("the database has an owner", || {
             pair.nodes[0].hub().cluster.request_placement(slot);
@@ -134,7 +137,11 @@ impl Database {
         self.replica
             .hub()
             .keyspace
-            .with_key(self.slot.database(), name.as_bytes(), with)
+            .with_key(
+                SpreadDatabase::default().database_of(self.slot),
+                name.as_bytes(),
+                with,
+            )
             .expect("a copy")
     }
 
@@ -151,7 +158,7 @@ impl Database {
         let mut shard = keyspace.lock(keyspace.shard_map().shard_of(self.slot));
         let mut bytes = 0;
         while let Some(changeset) = shard.seal() {
-            let shard_map = keyspace.map_of(self.slot.database());
+            let shard_map = keyspace.map_of(SpreadDatabase::default().database_of(self.slot));
             ChangesetReader::new(changeset, None, shard_map).read(Some, |_, record| {
                 bytes += record.len();
                 true
@@ -191,7 +198,14 @@ fn each_write_waits_for_the_replica_and_reaches_its_database() {
             script,
         ] {
             for database in &mut databases {
-                database.send(&write.replace('@', &database.slot.database().to_string()));
+                database.send(
+                    &write.replace(
+                        '@',
+                        &SpreadDatabase::default()
+                            .database_of(database.slot)
+                            .to_string(),
+                    ),
+                );
                 database.replicated().await;
             }
         }

@@ -165,6 +165,7 @@ pub fn bootstrapped_table(members: Vec<Member>) -> SlotTable {
         &mut table,
         &TableChange::Bootstrap {
             cluster: ClusterId(0xC1),
+            spread: Default::default(),
             members,
             replicas: 0,
         },

@@ -523,6 +523,7 @@ impl Model for Absences {
         let members = NODES.map(|node| member(node, 1)).to_vec();
         let bootstrap = TableChange::Bootstrap {
             cluster: ClusterId(1),
+            spread: Default::default(),
             members,
             replicas: self.replicas,
         };

@@ -89,6 +89,7 @@ fn a_second_initialization_has_no_effect() {
             .expect("nothing happens");
         let again = TableChange::Bootstrap {
             cluster: ClusterId(9),
+            spread: Default::default(),
             members: vec![member(5)],
             replicas: 0,
         };

@@ -138,6 +138,7 @@ impl Net {
         let bootstrapped = self
             .propose(&TableChange::Bootstrap {
                 cluster: ClusterId(7),
+                spread: Default::default(),
                 members,
                 replicas: 0,
             })

@@ -3,6 +3,7 @@
 //! and no acknowledged transaction may be lost, unless the database has started empty (S12). Every
 //! second transaction is a script.
 
+use larder::base::slot::SpreadDatabase;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -76,7 +77,7 @@ impl DatabaseClient {
     fn run(&mut self, host: &Host, seen: &Seen) -> Option<(HeldReply, Count)> {
         let hub = Arc::clone(host.node()?.hub());
         let mut session = host.link_session()?;
-        let database = self.slot.database().to_string();
+        let database = SpreadDatabase::default().database_of(self.slot).to_string();
         let script = script();
         let mut requests = vec![vec!["SELECT", database.as_str()]];
         if self.executed.is_multiple_of(2) {
@@ -122,7 +123,9 @@ fn script() -> String {
 }
 
 fn slot(database: usize) -> Slot {
-    Slot::of_database(database).expect("a database")
+    SpreadDatabase::default()
+        .slot_of_database(database)
+        .expect("a database")
 }
 
 impl World {

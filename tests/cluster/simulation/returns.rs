@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
-use larder::base::slot::{Slot, slot_in};
+use larder::base::slot::{Slot, SpreadDatabase};
 use larder::cluster::slot_set::SlotSet;
 use larder::command::core::session::Session;
 use larder::peer::node::Node;
@@ -72,7 +72,10 @@ fn entries(node: &Node, slot: Slot) -> BTreeMap<String, (u64, Option<u64>)> {
     let now_ms = node.clock().wall_ms();
     let mut entries = BTreeMap::new();
     for (name, checksum) in key_checksums(node, slot) {
-        let key = keyspace.shard_map().of_database(slot.database()).key(&name);
+        let key = keyspace
+            .shard_map()
+            .of_database(SpreadDatabase::default().database_of(slot))
+            .key(&name);
         keyspace.with_slot(slot, |db, _| {
             if let Some(found) = db.peek_live(&key, now_ms) {
                 let ttl_ms = db
@@ -109,7 +112,7 @@ impl Scene {
     }
 
     fn slot(&self, number: usize) -> Slot {
-        slot_in(self.database, key(number).as_bytes())
+        SpreadDatabase::default().slot_in(self.database, key(number).as_bytes())
     }
 
     fn slots(&self) -> SlotSet {

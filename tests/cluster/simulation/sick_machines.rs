@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use larder::base::slot::slot_in;
+use larder::base::slot::SpreadDatabase;
 use larder::resp::args::OwnedArgs;
 
 use crate::ailments::Ailment;
@@ -55,7 +55,7 @@ impl Scenario {
 
     /// The machine that serves a key.
     fn owner(&self, key: &str) -> Option<usize> {
-        let slot = slot_in(self.database, key.as_bytes());
+        let slot = SpreadDatabase::default().slot_in(self.database, key.as_bytes());
         let mut hosts = self.world.hosts.iter();
         hosts.position(|host| host.served().is_some_and(|served| served.contains(slot)))
     }

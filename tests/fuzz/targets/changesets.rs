@@ -21,7 +21,7 @@ pub fn run(input: &[u8]) {
         // A cluster node has an extra slot and shard for each of the databases 1 to 15, and the
         // input may name them.
         Keyspace::new(
-            ShardMap::seeded(0, 1).with_databases(),
+            ShardMap::seeded(0, 1).with_databases(Default::default()),
             Policy::AllkeysLru,
             LIMIT_BYTES,
             1,

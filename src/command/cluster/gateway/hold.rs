@@ -64,7 +64,7 @@ impl Hold {
     fn error(self, hub: &Hub, view: &RoutingView) -> Error {
         let subject = match self.target.slot() {
             Some(slot) if slot.is_hash_slot() => format!("Slot {}", slot.number()),
-            Some(slot) => format!("Database {}", slot.database()),
+            Some(slot) => format!("Database {}", view.table.spread.database_of(slot)),
             None => "The command".to_owned(),
         };
 

@@ -9,7 +9,7 @@
 //! Split commands are not atomic across nodes. Commands without a merge rule need keys of a single
 //! slot.
 //!
-//! The databases 1 to 15 have one slot each, so their commands run whole on one node.
+//! The whole databases have one slot each, so their commands run whole on one node.
 //!
 //! Subscriptions, also those to shard channels, belong to the node that the client is connected to.
 //! Every gateway node receives all published messages. PUBSUB combines the subscriptions of all
@@ -39,7 +39,7 @@ use crate::dispatch::route::{
     runs_any,
 };
 use larder_base::num::parse_i64;
-use larder_base::slot::{Slot, slot_in};
+use larder_base::slot::Slot;
 use larder_cluster::routing::SlotLocation;
 use larder_config::Config;
 use larder_hub::cluster::counters::increment;
@@ -47,12 +47,12 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 
 /// Returns the slot of the session's watched keys.
-fn watched_slot(session: &Session) -> Option<Slot> {
+fn watched_slot(worker: &WorkerLocal, session: &Session) -> Option<Slot> {
     session.remote_watched_slot().or_else(|| {
         session
             .watched
             .first()
-            .map(|watched| slot_in(watched.db, &watched.key))
+            .map(|watched| worker.hub.keyspace.map_of(watched.db).slot_of(&watched.key))
     })
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn admit(
         // The node of a transaction depends on all its commands, so only EXEC is routed.
         if rule == MultiRule::Queue {
             check_keys(worker, session, command, args)?;
-            return admit_queued(session.db, command, args);
+            return admit_queued(worker, session.db, command, args);
         }
         if transaction.aborted || rule != MultiRule::Exec {
             return Ok(None);
@@ -128,7 +128,7 @@ pub(crate) fn admit(
     };
 
     if matches!(rule, MultiRule::Exec | MultiRule::Watch) {
-        if watched_slot(session).is_some_and(|watched| watched != slot) {
+        if watched_slot(worker, session).is_some_and(|watched| watched != slot) {
             return Err(Error::GatewayCrossSlot.into());
         }
         if session.remote_watched_slot().is_some() {
@@ -235,14 +235,19 @@ fn concerns_all_nodes(command: &Command, args: Args<'_>) -> bool {
 /// atomic.
 fn may_split_transaction(worker: &mut WorkerLocal, session: &Session) -> bool {
     worker.state.config().gateway_split_transactions
-        && session.db == 0
-        && watched_slot(session).is_none()
+        && session.db == worker.hub.keyspace.spread().number()
+        && watched_slot(worker, session).is_none()
 }
 
 /// Admits a command that MULTI queues. EXEC may run it on another node, over a shared link, so
-/// commands about the connection are rejected. So are those about a single node in database 0,
-/// which has no node of its own.
-fn admit_queued(db: usize, command: &Command, args: Args<'_>) -> Result<Option<Slot>, AdmitError> {
+/// commands about the connection are rejected. So are those about a single node in the spread
+/// database, which has no node of its own.
+fn admit_queued(
+    worker: &WorkerLocal,
+    db: usize,
+    command: &Command,
+    args: Args<'_>,
+) -> Result<Option<Slot>, AdmitError> {
     let spec = command.spec;
     if let GatewayRule::TwoSlots(rule) = spec.gateway
         && names_other_database(rule, args, db)
@@ -250,7 +255,8 @@ fn admit_queued(db: usize, command: &Command, args: Args<'_>) -> Result<Option<S
         return Err(Error::KeyToOtherNode.into());
     }
 
-    if db != 0 && (spec.whole_database || spec.follows_database) {
+    let is_whole = db != worker.hub.keyspace.spread().number();
+    if is_whole && (spec.whole_database || spec.follows_database) {
         return Ok(None);
     }
     if !spec.changes_subscriptions()
@@ -264,7 +270,7 @@ fn admit_queued(db: usize, command: &Command, args: Args<'_>) -> Result<Option<S
     }
     let name = command.full_name.to_ascii_uppercase();
     let way_out = if spec.follows_database {
-        ", or use a database from 1 to 15"
+        ", or use another database"
     } else {
         ""
     };

@@ -4,6 +4,7 @@ use crate::core::registry::Command;
 use crate::core::spec::rules::SlotMerge;
 use crate::data::string::multi::MsetexRequest;
 use larder_base::slot::Slot;
+use larder_base::slot::SpreadDatabase;
 use larder_cluster::id::NodeId;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_table::Member;
@@ -35,12 +36,10 @@ impl PartTarget {
         }
     }
 
-    /// The database that must be selected for a part. Requests for a whole node run in database 0.
-    pub fn database(self) -> usize {
-        match self {
-            Self::Slot(slot) => slot.database(),
-            Self::Node(_) => 0,
-        }
+    /// The database that must be selected for a part. Requests for a whole node run in the spread
+    /// one.
+    pub fn database(self, spread: SpreadDatabase) -> usize {
+        spread.database_of(self.slot().unwrap_or(Slot::FIRST))
     }
 }
 

@@ -322,7 +322,7 @@ impl SpecBuilder {
     }
 
     /// Says that the command works on all keys of the session's database. In a cluster, it then
-    /// runs at the owner of a database from 1 to 15.
+    /// runs at the owner of a whole database.
     pub(crate) const fn whole_database(mut self) -> Self {
         self.spec.whole_database = true;
         self

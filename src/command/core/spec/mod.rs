@@ -236,7 +236,7 @@ pub struct Spec {
     /// Works on all keys of the session's database, and on no other database.
     pub whole_database: bool,
     /// Concerns the node that runs it, and not the connection. The gateway allows it in a
-    /// transaction of a database from 1 to 15, which runs at the node of that database.
+    /// transaction of a whole database, which runs at the node of that database.
     pub follows_database: bool,
     /// The effect of CLIENT CACHING lasts beyond this container's subcommands.
     pub keeps_caching: bool,

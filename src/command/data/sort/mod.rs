@@ -165,8 +165,8 @@ struct SortOptions<'a> {
 }
 
 impl<'a> SortOptions<'a> {
-    /// Parses the arguments after the key. `slot` is that of the key in database 0 of a cluster.
-    /// `may_store` allows STORE.
+    /// Parses the arguments after the key. `slot` is that of the key in the spread database of a
+    /// cluster. `may_store` allows STORE.
     fn parse(words: Args<'a>, slot: Option<Slot>, may_store: bool) -> Result<Self, Error> {
         let mut options = Self {
             descending: false,

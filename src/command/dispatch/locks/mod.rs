@@ -32,7 +32,7 @@ use larder_store::shard_set::ShardSet;
 /// Locks the shards of the command's keys, or all shards for a command without keys that writes.
 ///
 /// A migration takes a slot only while it holds the shard's lock, so commands with shard channels
-/// lock their shards too. In a database from 1 to 15, so do scripts and commands without keys.
+/// lock their shards too. In a whole database, so do scripts and commands without keys.
 #[inline(always)]
 pub(crate) fn lock<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Args<'a>) {
     let spec = cx.command.spec;

@@ -282,6 +282,7 @@ async fn propose_cluster(
             cluster,
             members,
             replicas,
+            spread: node.hub().keyspace.spread(),
         })
         .await
     {

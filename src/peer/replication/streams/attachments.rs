@@ -68,7 +68,7 @@ impl ReplicaStreams {
 
         for shard in lost_shards {
             let is_lost = |slot: &Slot| {
-                let shard_map = self.hub.keyspace.map_of(slot.database());
+                let shard_map = self.hub.keyspace.map_of_slot(*slot);
                 shard_map.database_shards().contains(&shard)
             };
             self.remove_slots(to, &self.slots(to).iter().filter(is_lost).collect());

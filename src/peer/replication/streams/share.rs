@@ -429,7 +429,7 @@ impl LinkedStream {
 /// Logs a key that a replica has lost as a whole. `None` if its slot does not exist.
 pub(super) fn log_lost_key(keyspace: &Keyspace, lost: &LostKey) -> Option<Repair> {
     let slot = Slot::new(lost.slot)?;
-    let key = keyspace.map_of(slot.database()).key(&lost.name);
+    let key = keyspace.map_of_slot(slot).key(&lost.name);
 
     let mut guard = keyspace.lock(key.shard);
     guard.log_key(&key);

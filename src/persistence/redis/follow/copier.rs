@@ -17,7 +17,7 @@ use crate::redis::follow::commands::{
 };
 use crate::redis::follow::keys::{DbKey, FetchedValue, KeyReader};
 use crate::redis::follow::target::{ImportTarget, Request};
-use larder_base::slot::{Slot, slot_in};
+use larder_base::slot::SpreadDatabase;
 use larder_rdb::item::{Item, KeyRecord};
 use larder_rdb::reader::Batch;
 use larder_rdb::skipped::SkippedKeys;
@@ -162,6 +162,7 @@ impl<T: ImportTarget> Copier<T> {
             expires_at_ms: key.meta.expires_at_ms,
         };
         Some(restore(
+            self.target.spread(),
             target_db,
             &key.name,
             value,
@@ -181,7 +182,11 @@ impl<T: ImportTarget> Copier<T> {
                 OwnedFrame::Error(text) if text.starts_with("ERR") => {
                     self.skipped.add("unknown type or invalid value", 1);
                     // The key must not keep an earlier value.
-                    deletions.push(delete(request.db, &request.commands[0].as_args()[1]));
+                    deletions.push(delete(
+                        self.target.spread(),
+                        request.db,
+                        &request.commands[0].as_args()[1],
+                    ));
                 }
                 OwnedFrame::Error(text) => bail!("the target refuses keys: {text}"),
                 _ => {}
@@ -229,7 +234,9 @@ impl<T: ImportTarget> Copier<T> {
         self.by_value
             .as_ref()
             .is_none_or(|hashes| hashes.contains(&self.hasher.hash_one(key)))
-            || !self.target.keeps_expired(slot_in(target_db as usize, key))
+            || !self
+                .target
+                .keeps_expired(self.target.spread().slot_in(target_db as usize, key))
     }
 
     /// Whether a key was copied by value, so that the target may be ahead of the stream.
@@ -274,7 +281,7 @@ impl<T: ImportTarget> Copier<T> {
     fn replay_request(&self, commands: &[(u64, OwnedArgs)]) -> Option<Request> {
         let (first_db, _) = commands.first()?;
         let target_db = self.target_db(*first_db)?;
-        let slot_of = |key: &[u8]| slot_in(target_db as usize, key);
+        let slot_of = |key: &[u8]| self.target.spread().slot_in(target_db as usize, key);
         let mut slot = None;
         for (db, command) in commands {
             let args = command.as_args();
@@ -349,11 +356,12 @@ impl<T: ImportTarget> Copier<T> {
         source: &mut KeyReader<'_>,
     ) -> anyhow::Result<()> {
         let args = command.as_args();
-        // For database 0, such a request goes to all nodes. A retry would run after later commands,
-        // so a failure ends the import.
+        // For the spread database, such a request goes to all nodes. A retry would run after later
+        // commands, so a failure ends the import.
+        let spread = self.target.spread();
         let for_whole_db = |db: u64| Request {
             db,
-            slot: Slot::of_database(db as usize),
+            slot: spread.slot_of_database(db as usize),
             commands: vec![command.clone()],
             is_repeatable: false,
         };
@@ -425,7 +433,11 @@ impl<T: ImportTarget> Copier<T> {
         for keys in stale.chunks(FETCHED_MAX) {
             let request = |((db, key), value): (&DbKey, Option<FetchedValue>)| {
                 let db = self.target_db(*db).unwrap_or(0);
-                value.map_or_else(|| delete(db, key), |value| restore(db, key, value, &[]))
+                let spread = self.target.spread();
+                value.map_or_else(
+                    || delete(spread, db, key),
+                    |value| restore(spread, db, key, value, &[]),
+                )
             };
             let requests: Vec<Request> =
                 keys.iter().zip(source.fetch(keys)?).map(request).collect();
@@ -465,12 +477,18 @@ impl<T: ImportTarget> Copier<T> {
     }
 }
 
-fn delete(db: u64, key: &[u8]) -> Request {
-    Request::for_key(db, &[b"DEL", key])
+fn delete(spread: SpreadDatabase, db: u64, key: &[u8]) -> Request {
+    Request::for_key(spread, db, &[b"DEL", key])
 }
 
 /// RESTORE with REPLACE.
-fn restore(db: u64, key: &[u8], fetched: FetchedValue, options: &[&str]) -> Request {
+fn restore(
+    spread: SpreadDatabase,
+    db: u64,
+    key: &[u8],
+    fetched: FetchedValue,
+    options: &[&str],
+) -> Request {
     let FetchedValue {
         mut value,
         expires_at_ms,
@@ -490,5 +508,5 @@ fn restore(db: u64, key: &[u8], fetched: FetchedValue, options: &[&str]) -> Requ
     ]
     .into_iter()
     .chain(options.iter().map(|word| word.as_bytes()));
-    Request::for_key(db, &words.collect::<Vec<_>>())
+    Request::for_key(spread, db, &words.collect::<Vec<_>>())
 }

@@ -4,7 +4,7 @@
 //! During a live import, each connection makes its node keep expired keys. That guarantee ends for
 //! a slot when the connection is lost, or the slot moves.
 //!
-//! The databases 1 to 15 of a cluster are slots like the others, except that they have no owner
+//! The whole databases of a cluster are slots like the others, except that they have no owner
 //! until their first use.
 
 use std::thread;
@@ -14,7 +14,7 @@ use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
 use crate::redis::follow::target::{ImportTarget, Request};
-use larder_base::slot::{ALL_SLOTS_COUNT, Slot};
+use larder_base::slot::{ALL_SLOTS_COUNT, Slot, SpreadDatabase};
 use larder_client::connection::{ServerConnection, text_of};
 use larder_client::endpoint::ServerTarget;
 use larder_client::topology::Topology;
@@ -308,6 +308,10 @@ impl ImportTarget for NetworkTarget {
 
     fn databases(&self) -> u64 {
         self.databases
+    }
+
+    fn spread(&self) -> SpreadDatabase {
+        self.topology.spread
     }
 
     fn run(&mut self, requests: &[Request]) -> anyhow::Result<Vec<OwnedFrame>> {

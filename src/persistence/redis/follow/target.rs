@@ -2,7 +2,7 @@
 
 use redis_protocol::resp2::types::OwnedFrame;
 
-use larder_base::slot::{Slot, slot_in};
+use larder_base::slot::{Slot, SpreadDatabase};
 use larder_resp::args::OwnedArgs;
 
 /// Commands that run one after the other on one node.
@@ -20,8 +20,8 @@ pub struct Request {
 
 impl Request {
     /// A command on one key whose second run does no harm. `words` has its name, and then the key.
-    pub fn for_key(db: u64, words: &[&[u8]]) -> Self {
-        let slot = Some(slot_in(db as usize, words[1]));
+    pub fn for_key(spread: SpreadDatabase, db: u64, words: &[&[u8]]) -> Self {
+        let slot = Some(spread.slot_in(db as usize, words[1]));
         Self {
             db,
             slot,
@@ -41,6 +41,11 @@ pub trait ImportTarget {
     fn is_replica(&self) -> bool;
 
     fn databases(&self) -> u64;
+
+    /// The database whose keys have hash slots in a cluster.
+    fn spread(&self) -> SpreadDatabase {
+        SpreadDatabase::default()
+    }
 
     /// Whether it has kept the expired keys of a slot so far. If not, it may lack a key that the
     /// stream still uses.

@@ -21,7 +21,7 @@ use crate::transfer::send_buffer::{Piece, SendBuffer};
 use crate::value::hash::Hash;
 use crate::value::{Thresholds, Value};
 use larder_base::rng::Rng;
-use larder_base::slot::{Slot, slot_in};
+use larder_base::slot::{Slot, SpreadDatabase};
 
 const SHORT: &str = "{a}short";
 /// Number of the keys that [`Source::write_all`] writes.
@@ -37,7 +37,7 @@ const ROUTES: [Route; 2] = [Route::Copy, Route::Log];
 
 /// The keyspace of a cluster node.
 fn node(seed: u64) -> Keyspace {
-    let shard_map = ShardMap::seeded(0, seed).with_databases();
+    let shard_map = ShardMap::seeded(0, seed).with_databases(Default::default());
     Keyspace::new(shard_map, Policy::NoEviction, 0, seed, START_MS)
 }
 
@@ -61,7 +61,7 @@ impl Source {
     fn new(database: usize) -> Self {
         let source = Self {
             keyspace: node(1),
-            slot: slot_in(database, b"{a}"),
+            slot: SpreadDatabase::default().slot_in(database, b"{a}"),
         };
         // The dictionary is made of this value.
         source.write(SHORT, string(text(500)));
@@ -78,7 +78,7 @@ impl Source {
     }
 
     fn shard_map(&self) -> &ShardMap {
-        self.keyspace.map_of(self.slot.database())
+        self.keyspace.map_of_slot(self.slot)
     }
 
     fn write(&self, name: &str, value: Value) {
@@ -159,7 +159,7 @@ impl Source {
     }
 }
 
-/// Runs `with` on the entry of [`SHORT`] in database 0; `None` if that does not exist.
+/// Runs `with` on the entry of [`SHORT`] in the spread database; `None` if that does not exist.
 fn with_short<R>(keyspace: &Keyspace, with: impl FnOnce(&mut Db, Found) -> R) -> Option<R> {
     keyspace.with_key(0, SHORT.as_bytes(), |db, key| {
         db.peek(key).map(|found| with(db, found))
@@ -298,7 +298,7 @@ fn a_damaged_value_that_must_travel_plain_is_removed_at_the_target() {
 #[test]
 fn a_slot_may_leave_its_stream_within_an_expanded_entry() {
     let source = Source::new(0);
-    let other = slot_in(0, b"{b}");
+    let other = SpreadDatabase::default().slot_in(0, b"{b}");
     source.log(other);
     source.write("{a}long", string(vec![b'a'; 3 * PART_BYTES]));
     source.write("{b}long", string(vec![b'b'; 3 * PART_BYTES]));

@@ -46,7 +46,7 @@ const LONG_HOLD: &[&str] = &["--gateway-hold-timeout", "25000"];
 const ONE_WORKER: &[&str] = &["--threads", "1"];
 /// Reply if the keys of a request have different slots.
 const CROSSSLOT: &str = "-CROSSSLOT Keys in request don't hash to the same slot. Give them a common hash tag, such as {x}, \
-     or use a database from 1 to 15";
+     or use another database";
 
 fn start(flags: &[&str]) -> Cluster {
     let port = GATEWAY_PORT.to_string();

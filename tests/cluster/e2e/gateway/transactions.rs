@@ -132,7 +132,7 @@ fn requests_that_need_one_node_are_rejected_with_the_way_out() {
     let assert_way_out = |client: &mut Client, line: &str| {
         let reply = client.line(line).to_string();
         assert!(
-            reply.starts_with('-') && reply.contains("or use a database from 1 to 15"),
+            reply.starts_with('-') && reply.contains("or use another database"),
             "{line}: {reply}"
         );
     };
@@ -164,7 +164,7 @@ fn requests_that_need_one_node_are_rejected_with_the_way_out() {
         .line("EVAL \"return redis.call('FLUSHALL')\" 0")
         .to_string();
     assert!(
-        reply.contains("or use FLUSHDB in a database from 1 to 15"),
+        reply.contains("or use FLUSHDB in another database"),
         "{reply}"
     );
     assert_way_out(&mut client, &format!("SORT {b} BY weight:*"));

@@ -180,10 +180,7 @@ fn a_transaction_gets_reports_on_the_node_of_its_database() {
     let mut zero = connect(&cluster, 0);
     zero.check("MULTI", "OK");
     let refused = zero.line("INFO").to_string();
-    assert!(
-        refused.ends_with("or use a database from 1 to 15"),
-        "{refused}"
-    );
+    assert!(refused.ends_with("or use another database"), "{refused}");
 
     zero.check_all("DISCARD => OK\nACL SETUSER app on >secret ~* +@all -@dangerous => OK");
     zero.check_all("AUTH app secret => OK\nSELECT 2 => OK\nMULTI => OK");
