@@ -14,6 +14,7 @@ mod from_redis;
 mod import_faults;
 mod large_keys;
 mod payloads;
+mod pipes;
 mod prefix_rules;
 mod snapshots;
 mod systemd;

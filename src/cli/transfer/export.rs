@@ -5,10 +5,14 @@
 //! has left since the round began. Each used database of a cluster is one more slot.
 //!
 //! The file has the RDB version that all servers read, if it can. At the first hash with field
-//! TTLs, the export starts again in the version of the server that `--for` names.
+//! TTLs, the export starts again in the version of the server that `--for` names. The standard
+//! output cannot start again, so it has that version from the beginning.
 
 use std::collections::HashSet;
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::thread;
 use std::time::Duration;
@@ -16,7 +20,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
 
-use super::{ProgressTimer, Report};
+use super::{ProgressTimer, Report, STANDARD_STREAM};
 use crate::cluster::nodes;
 use crate::target::address_flags;
 use larder_base::clock::Clock;
@@ -46,11 +50,25 @@ const ROUND_PAUSE: Duration = Duration::from_millis(500);
 /// The arguments of `larder export`. The comments on fields are the help texts.
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
-    /// The file to write
+    /// The file to write, or - for the standard output
     file: PathBuf,
     /// The server that will load the file; needed if hash fields have a TTL
     #[arg(long = "for", value_name = "SERVER")]
     reader: Option<Reader>,
+}
+
+impl ExportArgs {
+    /// The name of the file in messages.
+    fn destination(&self) -> String {
+        if self.file == Path::new(STANDARD_STREAM) {
+            return "the standard output".to_owned();
+        }
+        self.file.display().to_string()
+    }
+
+    fn unwritable(&self) -> String {
+        format!("cannot write {}", self.destination())
+    }
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -59,15 +77,25 @@ enum Reader {
     Valkey,
 }
 
+impl Reader {
+    /// Its first version with field TTLs.
+    fn version(self) -> RdbVersion {
+        match self {
+            Self::Redis => RdbVersion::Redis74,
+            Self::Valkey => RdbVersion::Valkey9,
+        }
+    }
+}
+
 /// Ends an attempt at once: the export must start again in this version.
 #[derive(Debug, thiserror::Error)]
 #[error("hash fields have a TTL, so the export starts again for {}", .0.readers())]
 struct NeedsVersion(RdbVersion);
 
-struct Export<'a> {
+struct Export<'a, W> {
     version: RdbVersion,
-    reader: Option<Reader>,
-    writer: SnapshotWriter<ReplacingFile>,
+    args: &'a ExportArgs,
+    writer: SnapshotWriter<W>,
     records: RecordBuffer,
     /// Slots that the file has.
     slots: SlotSet,
@@ -83,11 +111,32 @@ pub(super) fn run(
 ) -> anyhow::Result<String> {
     // A gateway shows no cluster, and sends no snapshot.
     let server = &nodes::contacted(server)?;
-    write_file(server, args, RdbVersion::Redis70, report).or_else(|error| {
+    if args.file == Path::new(STANDARD_STREAM) {
+        report(&write_standard_output(server, args, report)?);
+        return Ok(String::new());
+    }
+
+    let summary = write_file(server, args, RdbVersion::Redis70, report).or_else(|error| {
         let needs: NeedsVersion = error.downcast()?;
         report(&needs.to_string());
         write_file(server, args, needs.0, report)
-    })
+    })?;
+    Ok(summary + "\n")
+}
+
+fn write_standard_output(
+    server: &ServerTarget,
+    args: &ExportArgs,
+    report: Report<'_>,
+) -> anyhow::Result<String> {
+    ensure!(
+        !io::stdout().is_terminal(),
+        "the standard output is a terminal; redirect it to a file, and run `docker exec` or `kubectl exec` without -t"
+    );
+    // `Stdout` would search the bytes for line ends, and hide that it is not open for writing.
+    let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let version = args.reader.map_or(RdbVersion::Redis70, Reader::version);
+    write_keys(server, args, output, version, report)
 }
 
 fn write_file(
@@ -96,14 +145,28 @@ fn write_file(
     version: RdbVersion,
     report: Report<'_>,
 ) -> anyhow::Result<String> {
-    let path = args.file.display();
-    let unwritable = || format!("cannot write {path}");
-    let file = ReplacingFile::create(&args.file, SavePace::Full).with_context(unwritable)?;
-    let writer = SnapshotWriter::begin(file, version, Rng::from_entropy().next_u64())
+    let unwritable = || args.unwritable();
+    let mut file = ReplacingFile::create(&args.file, SavePace::Full).with_context(unwritable)?;
+    let summary = write_keys(server, args, &mut file, version, report)?;
+    file.commit().with_context(unwritable)?;
+    Ok(summary)
+}
+
+/// Returns a line that says what was written. After an error, `sink` lacks the end of an RDB file,
+/// so no reader takes it for a complete one.
+fn write_keys(
+    server: &ServerTarget,
+    args: &ExportArgs,
+    sink: impl Write,
+    version: RdbVersion,
+    report: Report<'_>,
+) -> anyhow::Result<String> {
+    let unwritable = || args.unwritable();
+    let writer = SnapshotWriter::begin(sink, version, Rng::from_entropy().next_u64())
         .with_context(unwritable)?;
     let mut export = Export {
         version,
-        reader: args.reader,
+        args,
         writer,
         records: RecordBuffer::default(),
         slots: SlotSet::default(),
@@ -157,20 +220,20 @@ fn write_file(
         "{field_ttl_keys}, which Redis and Valkey store differently: add `--for redis` or `--for valkey`"
     );
 
-    let (file, bytes) = export
+    let (_, bytes) = export
         .writer
         .finish(&mut export.records)
         .with_context(unwritable)?;
-    file.commit().with_context(unwritable)?;
     let keys = counted(export.records.keys, "key");
     Ok(format!(
-        "exported {keys} ({}) to {path}, for {}\n",
+        "exported {keys} ({}) to {}, for {}",
         human_memory(bytes),
+        args.destination(),
         version.readers()
     ))
 }
 
-impl Export<'_> {
+impl<W: Write> Export<'_, W> {
     fn add_node(
         &mut self,
         node: &ServerTarget,
@@ -200,7 +263,7 @@ impl Export<'_> {
                     }
                     _ => Ok(()),
                 };
-                written.context("cannot write the file")?;
+                written.with_context(|| self.args.unwritable())?;
             }
 
             if timer.has_elapsed(clock.wall_ms()) {
@@ -229,11 +292,10 @@ impl Export<'_> {
             return Ok(());
         }
         // Without `--for`, the export goes on, so that its refusal counts all such keys.
-        match self.reader {
-            _ if self.version.has_field_ttls() => {}
-            Some(Reader::Redis) => bail!(NeedsVersion(RdbVersion::Redis74)),
-            Some(Reader::Valkey) => bail!(NeedsVersion(RdbVersion::Valkey9)),
-            None => {}
+        if let Some(reader) = self.args.reader
+            && !self.version.has_field_ttls()
+        {
+            bail!(NeedsVersion(reader.version()));
         }
         let hash = rdb::decode_body(
             key.kind,

@@ -4,8 +4,9 @@
 //! The cut-over pauses the writes of the source, waits until the target has all of them, and
 //! compares the keys.
 
-use std::fs::File;
-use std::io::{self, BufRead, Read};
+use std::fs::{self, File};
+use std::io::{self, BufRead, IsTerminal, Read, Seek};
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
@@ -16,11 +17,13 @@ use anyhow::{Context, anyhow, bail};
 
 use super::source::Source;
 use super::verify::{self, Compared};
-use super::{LiveImport, ProgressTimer, Report};
+use super::{LiveImport, ProgressTimer, Report, STANDARD_STREAM};
 use crate::health::HealthInfo;
 use crate::output::Output;
 use crate::target::require_larder;
 use larder_base::clock::Clock;
+use larder_base::file;
+use larder_base::rng::Rng;
 use larder_base::text::human_memory;
 use larder_base::text::{counted, counted_with_verb};
 use larder_client::connection::ServerConnection;
@@ -91,15 +94,47 @@ fn warn_of_gateway(server: &ServerTarget, report: Report<'_>) -> anyhow::Result<
     Ok(())
 }
 
+/// Opens a file or the standard input so that it can be read twice. A pipe is copied to a file
+/// without a name in the working directory, because a container may have no other writable one.
+fn open_rewindable(path: &Path) -> anyhow::Result<File> {
+    let mut source = if path == Path::new(STANDARD_STREAM) {
+        File::from(io::stdin().as_fd().try_clone_to_owned()?)
+    } else {
+        File::open(path)?
+    };
+    if source.is_terminal() {
+        bail!("it is a terminal; redirect it from an RDB file");
+    }
+    if source.rewind().is_ok() {
+        return Ok(source);
+    }
+
+    let name = format!("import-{:016x}.tmp", Rng::from_entropy().next_u64());
+    let mut copy_source = || {
+        let mut writer = file::create(Path::new(&name))?;
+        let reader = File::open(&name);
+        fs::remove_file(&name)?;
+        io::copy(&mut source, &mut writer)?;
+        reader
+    };
+    copy_source().context("cannot keep a copy in the working directory")
+}
+
 pub(super) fn from_file(
     path: &Path,
     server: &ServerTarget,
     report: Report<'_>,
 ) -> anyhow::Result<Output> {
-    let unreadable = || format!("cannot read {}", path.display());
+    let name = if path == Path::new(STANDARD_STREAM) {
+        "the standard input".to_owned()
+    } else {
+        path.display().to_string()
+    };
+    let unreadable = || format!("cannot read {name}");
+    let file = open_rewindable(path).with_context(unreadable)?;
     let open = || {
-        let file = File::open(path).with_context(unreadable)?;
-        BatchReader::open(file, ITEM_MAX_BYTES).with_context(unreadable)
+        (&file).rewind().with_context(unreadable)?;
+        BatchReader::open(&file, ITEM_MAX_BYTES).with_context(unreadable)
     };
 
     // No key of a damaged file may reach the target, so the whole file is read once before the
@@ -109,9 +144,8 @@ pub(super) fn from_file(
     let total_bytes = reader.position();
     if reader.into_rest().read(&mut [0]).with_context(unreadable)? > 0 {
         bail!(
-            "{} has bytes after the end of its snapshot, as an append-only file has; \
-             load it into a Redis, and import from there",
-            path.display()
+            "{name} has bytes after the end of its snapshot, as an append-only file has; \
+             load it into a Redis, and import from there"
         );
     }
 

@@ -29,6 +29,9 @@ use origin::{Origin, STEP_TIMEOUT};
 /// Time between two lines of progress.
 const PROGRESS_MS: u64 = 1_000;
 
+/// The file name that stands for the standard input or output.
+const STANDARD_STREAM: &str = "-";
+
 /// Gets a line of progress.
 pub(crate) type Report<'a> = &'a (dyn Fn(&str) + Sync);
 
@@ -58,8 +61,8 @@ pub(crate) struct LiveImport {
 /// The arguments of `larder import`. The comments on fields are the help texts.
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// An RDB file, or redis://user:password@host:port of a server or of nodes of a cluster;
-    /// rediss:// for TLS. A final /N copies only database N, into database 0
+    /// An RDB file, - for the standard input, or redis://user:password@host:port of a server or of
+    /// nodes of a cluster; rediss:// for TLS. A final /N copies only database N, into database 0
     #[arg(value_name = "SOURCE", required = true)]
     sources: Vec<String>,
     /// Certificate of the CA of a rediss:// source; "" for those of the system
