@@ -2,8 +2,7 @@
 #
 #     docker compose -f docker/compose.yml up -d
 #
-# Clients connect to 127.0.0.1:6380. In the URL, `/1` behaves like one Redis. Use it for queues,
-# for rate limiters, and when in doubt. `/0` spreads a plain cache over all nodes.
+# Clients connect to 127.0.0.1:6380. docs/guides/clients.md says which database to name in the URL.
 # The live page is at http://127.0.0.1:9380/.
 # `--profile monitoring` before `up` adds Prometheus at port 9090 and Grafana at port 3000.
 #
@@ -38,6 +37,9 @@ x-environment: &environment
   # A new cluster forms when this many nodes have met. Keep it above half of the nodes that you
   # start first, so that they cannot form two clusters.
   LARDER_CLUSTER_BOOTSTRAP_EXPECT: ${LARDER_CLUSTER_BOOTSTRAP_EXPECT:-3}
+  # The one database that is spread over all nodes. Each other one behaves like one Redis, so with 15 an
+  # application can keep its URLs. It is fixed when the cluster forms: nodes with another value do not start.
+  LARDER_CLUSTER_SPREAD_DATABASE: ${LARDER_CLUSTER_SPREAD_DATABASE:-0}
   # Only nodes with this secret can join. The first node that starts generates it.
   LARDER_CLUSTER_SECRET_FILE: /secret/cluster
   # Password for clients. An empty value serves every client that reaches the network.

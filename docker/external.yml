@@ -27,6 +27,8 @@ x-node: &node
 x-environment: &environment
   LARDER_CLUSTER_SEEDS: larder-1 larder-2 larder-3
   LARDER_CLUSTER_BOOTSTRAP_EXPECT: 3
+  # The only database that cluster clients see, and they call it 0. It is fixed when the cluster forms.
+  LARDER_CLUSTER_SPREAD_DATABASE: ${LARDER_CLUSTER_SPREAD_DATABASE:-0}
   LARDER_CLUSTER_SECRET_FILE: /secret/cluster
   LARDER_DIR: /data
   # The password must not be empty, because the ports can be published beyond loopback.

@@ -22,6 +22,9 @@ resources:
 # Any parameter of config/README.md, except for ports, paths and secrets. A change replaces the pods one by one.
 config:
   logformat: json
+  # The one database that is spread over all pods. Each other one behaves like one Redis, so with 15 an application can
+  # keep its URLs. Set it when you install the chart: it is fixed when the cluster forms.
+  cluster-spread-database: 0
   # Seconds without progress after which a stopping pod gives up passing its keys to the others. The pod's grace period
   # adds two hours for the work itself.
   cluster-drain-timeout: 120

@@ -3,6 +3,7 @@
 use super::nodes::{addresses, form_one_cluster};
 use std::process::Command;
 use std::time::Duration;
+use support::cluster::PATIENT_TIMEOUT_MS;
 use support::docker::{Container, Project, with_engine};
 use support::nightly::assert_within;
 
@@ -84,5 +85,24 @@ fn five_containers_form_a_cluster_within_three_seconds() {
                 engine.docker(&["inspect", "--format", "{{.State.Health.Status}}", &one.name]);
             health == "healthy"
         });
+    });
+}
+
+#[test]
+#[ignore = "nightly: slow, and only one test at a time can use Docker"]
+fn a_variable_names_the_spread_database() {
+    with_engine(|engine| {
+        let variables = [
+            ("LARDER_CLUSTER_SPREAD_DATABASE", "15"),
+            ("LARDER_CLUSTER_NODE_TIMEOUT", PATIENT_TIMEOUT_MS),
+        ];
+        let project = Project::new(engine, "docker/compose.yml", &variables);
+        project.scale(3);
+        let printed = project.run_commands(
+            "docker exec larder-larder-1 larder cluster wait --size 3
+             docker exec larder-larder-1 larder cli -p 6380 SUNIONSTORE all first second
+             docker exec larder-larder-1 larder cli -p 6380 -n 15 SINTER first second 2>&1 | grep CROSSSLOT",
+        );
+        assert!(printed.contains("\n0\n"), "{printed}");
     });
 }
