@@ -82,13 +82,13 @@ fn check_target(server: &ServerTarget, sources: &[Source]) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Warns if the target is a gateway, whose INFO has the evictions of only its own node.
+/// Warns if the target is a gateway, whose INFO has the evictions of other nodes only later.
 fn warn_of_gateway(server: &ServerTarget, report: Report<'_>) -> anyhow::Result<()> {
     let health = HealthInfo::query(&mut ServerConnection::open(server)?, server);
     if health.is_ok_and(|health| health.client_address.is_some()) {
         report(
-            "the target is a gateway, so the import does not notice if other nodes evict keys; \
-             name a client port, or check evicted_keys in INFO of each node",
+            "the target is a gateway, so the import may miss the evictions of its last seconds; \
+             name a client port, or check evicted_keys in INFO afterwards",
         );
     }
     Ok(())

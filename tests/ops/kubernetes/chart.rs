@@ -25,7 +25,7 @@ const RESERVE_S: i64 = 7200;
 /// Values that switch everything on.
 const ALL_ON: &str = r#"
 replicas: 8
-config: {maxclients: 1000000, guard: yes, maxmemory: 50%, cluster-drain-timeout: 600}
+config: {maxclients: 1000000, guard: yes, maxmemory: 50%, cluster-drain-timeout: 600, cluster-spread-database: 15}
 rules: ["session: EVICT no", '"" DB 1 EVICT no']
 users: {acl: ["user shop on >hush ~cart:* +@all"]}
 tls: {existingSecret: certificates, clientCertificates: true}
@@ -162,10 +162,26 @@ impl Release {
     }
 }
 
+/// Whether an example of the guide is a resource of Kubernetes, and not a set of values.
+fn is_resource(example: &str) -> bool {
+    example.starts_with("apiVersion:")
+}
+
+/// The resources that the guide shows beside the chart.
+fn resources_of_the_guide() -> Vec<Value> {
+    let guide = pages::read(GUIDE);
+    let examples = pages::blocks(&guide, "yaml").into_iter();
+    examples
+        .filter(|example| is_resource(example))
+        .map(|example| serde_yaml_ng::from_str(example).expect("YAML"))
+        .collect()
+}
+
 /// The sets of values to check: the defaults, the two extremes, and the examples of the guide.
 fn value_sets() -> Vec<String> {
     let guide = pages::read(GUIDE);
-    let examples = pages::blocks(&guide, "yaml");
+    let mut examples = pages::blocks(&guide, "yaml");
+    examples.retain(|example| !is_resource(example));
     assert!(!examples.is_empty());
     ["", ALL_ON, ALL_OFF]
         .into_iter()
@@ -201,7 +217,8 @@ fn the_chart_is_valid_by_helm_and_by_the_schemas() {
     // count once.
     let resources = [ALL_ON, ALL_OFF, ""]
         .into_iter()
-        .flat_map(|values| Release::render(values).0);
+        .flat_map(|values| Release::render(values).0)
+        .chain(resources_of_the_guide());
     let resources =
         resources.filter(|resource| resource["apiVersion"] != "monitoring.coreos.com/v1");
     let mut documents: Vec<String> = resources
@@ -244,6 +261,8 @@ fn the_program_accepts_the_environment_and_listens_where_the_chart_expects() {
         let release = Release::render(&values);
         let parameters = release.parameters(secrets.path());
         assert_eq!(parameters["cluster-zone"], "zone-a");
+        let spread = if values == ALL_ON { "15" } else { "0" };
+        assert_eq!(parameters["cluster-spread-database"], spread);
         let clients = if parameters["tls-cluster"] == "true" {
             "tls-port"
         } else {
@@ -402,6 +421,10 @@ fn wrong_values_are_refused_by_name() {
         (
             "config: {requirepass: hush}",
             "config.requirepass: the chart sets this parameter",
+        ),
+        (
+            "config: {cluster-spread-database: 16}",
+            "cluster-spread-database",
         ),
         ("users: {acl: [user a], existingSecret: b}", "are both set"),
     ] {

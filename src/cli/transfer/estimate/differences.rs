@@ -13,10 +13,11 @@ use larder_config::redis::parameters::{Effect, effect};
 
 /// The choice between a cluster's databases.
 pub(super) const DATABASES: &str = "In the URL of a cluster, /1 behaves like one Redis. Use it for queues, rate limiters, and when\n\
-    in doubt. /0 spreads a plain cache over all nodes.\n";
+    in doubt. /0 spreads a plain cache over all nodes. To keep all URLs as they are, form the\n\
+    cluster with cluster-spread-database 15, which spreads /15 instead.\n";
 
 /// The paragraphs on the commands that the servers have run since their start: those that Larder
-/// lacks, and those that may need database 1.
+/// lacks, and those that may need a database that is not spread.
 ///
 /// # Errors
 /// A server refuses to tell.
@@ -39,12 +40,12 @@ pub(super) fn commands(servers: &[ServerTarget]) -> anyhow::Result<String> {
         format!("Larder lacks these commands, which the source has run:\n{lacking}")
     };
     let confined = if confined.is_empty() {
-        "The source has run no script, transaction or other command that may need a cluster's /1.\n"
+        "The source has run no script, transaction or other command that may need its keys on one node.\n"
             .into()
     } else {
         format!(
-            "The source has run these commands, which may need a cluster's /1. At /0, they are refused or\n\
-             are not atomic if their keys are in several slots:\n{confined}"
+            "The source has run these commands, which may need their keys on one node. In a cluster's spread\n\
+             database, they are refused or are not atomic if their keys are in several slots:\n{confined}"
         )
     };
     Ok(format!("{lacking}\n{confined}"))
