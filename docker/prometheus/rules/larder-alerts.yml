@@ -303,18 +303,18 @@ groups:
 
       - alert: LarderDatabasesLarge
         expr: >-
-          (larder_memory_databases_bytes / (larder_memory_max_bytes > 0) > 0.4)
+          (larder_memory_databases_unevictable_bytes / (larder_memory_max_bytes > 0) > 0.4)
           * on (job, instance) group_left (node) instance:larder_node:info
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: The databases 1 to 15 are about to outgrow a node.
+          summary: Keys that may not be evicted are about to outgrow the node of their database.
           description: >-
-            The databases and their copies on {{ $labels.node }} use {{ $value | humanizePercentage }} of maxmemory.
-            Above half, they lose keys or refuse writes with OOM once the node or a replica is nearly full. More nodes
-            do not make one database smaller. See the sizes with CLUSTER DATABASES at their nodes, then empty a queue
-            that has grown, move a database to another node, or raise maxmemory.
+            On {{ $labels.node }}, such keys of whole databases use {{ $value | humanizePercentage }} of maxmemory. Above
+            half, writes may fail with OOM. More nodes alone will not help, because each database but the spread one
+            lives on one node. See the sizes with CLUSTER DATABASES at their nodes, then empty a queue that has grown,
+            move another database away, or raise maxmemory there and at the replicas.
 
       - alert: LarderMemoryResident
         expr: >-
@@ -343,8 +343,8 @@ groups:
           summary: Keys are evicted, and fewer reads hit than in the last hour.
           description: >-
             The hit ratio of {{ $labels.job }} has fallen by more than a tenth, to {{ $value | humanizePercentage }}.
-            The keys in use no longer fit. `larder advise` says what more memory would gain, and Larder's page shows the
-            prefixes that take it.
+            The keys in use no longer fit. `larder advise` says what more memory would gain, and whether a database has
+            filled its node, so that more nodes will not help. Larder's page shows the prefixes that take the memory.
 
   - name: larder-clients
     rules:
@@ -400,8 +400,8 @@ groups:
           summary: Requests keep being refused because their keys are in several slots.
           description: >-
             An application of {{ $labels.job }} may catch the error CROSSSLOT, and go on without its rate limit or its
-            queue. Put /1 at the end of its URL, because database 1 behaves like one Redis. A cluster client must give
-            its keys a common hash tag instead.
+            queue. End its URL with another database than the spread one, because those behave like one Redis;
+            `larder status` names one. A cluster client must give its keys a common hash tag instead.
 
   - name: larder-security
     rules:

@@ -28,10 +28,11 @@ const JSON_TEXTS: [(&str, &str); 6] = [
     ("leader", "cluster_leader"),
 ];
 /// The same for the numbers.
-const JSON_NUMBERS: [(&str, &str); 9] = [
+const JSON_NUMBERS: [(&str, &str); 10] = [
     ("term", "cluster_term"),
     ("version", "cluster_table_version"),
     ("generation", "cluster_generation"),
+    ("spread_database", "cluster_spread_database"),
     ("slots_assigned", "cluster_slots_assigned"),
     ("slots_displaced", "cluster_slots_misplaced"),
     ("replicas", "cluster_replicas"),
@@ -190,6 +191,11 @@ impl Status {
             } else {
                 voters.join(", ")
             },
+        );
+        let spread = number("cluster_spread_database");
+        text += &line(
+            "spread",
+            &format!("database {spread}; each other database lives on one node"),
         );
         text += &line("slots", &slots);
 

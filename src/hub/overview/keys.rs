@@ -39,6 +39,8 @@ pub struct KeyUsage {
     pub prefixes: Vec<PrefixRow>,
     pub largest_keys: Vec<LargeKey>,
     pub curve: NodeCurve,
+    /// The whole databases that have filled this node, as primaries or as copies.
+    pub filling_databases: Vec<usize>,
 }
 
 /// One node's part of the curve of hit ratios.
@@ -114,6 +116,7 @@ impl KeyExaminer {
                 policy: hub.config.load().maxmemory_policy.name().to_owned(),
                 prediction: hub.keyspace.curve.predict(),
             },
+            filling_databases: hub.keyspace.filling_databases(),
             ..KeyUsage::default()
         };
 

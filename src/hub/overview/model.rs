@@ -49,6 +49,8 @@ pub struct Overview {
     pub nodes: Vec<NodeRow>,
     /// Ascending runs that cover the 16,384 hash slots; empty for a single server.
     pub slots: Vec<SlotRun>,
+    /// The database that has the hash slots; 0 for a single server.
+    pub spread_database: usize,
     /// The used whole databases of a cluster.
     pub databases: Vec<DatabaseRow>,
     /// The most requested first.
@@ -285,8 +287,8 @@ pub struct BusyClient {
 /// The result of one check of the setup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    /// `Lost keys`, `Refused requests`, `Settings`, `Snapshot`, `Disk`, `Certificate`, `Zones` or
-    /// `Size`. A check that does not apply is left out.
+    /// `Lost keys`, `Refused requests`, `Database size`, `Settings`, `Snapshot`, `Disk`,
+    /// `Certificate`, `Zones` or `Size`. A check that does not apply is left out.
     pub subject: String,
     pub is_ok: bool,
     /// One line without a final period.
@@ -317,7 +319,7 @@ pub struct Advice {
 pub struct CurvePoint {
     /// The multiple of the present limit; 1 is the present.
     pub factor: f64,
-    /// The sum of all nodes.
+    /// The sum of all nodes. If a whole database has filled a node, that of this node.
     pub limit_bytes: u64,
     /// From 0 to 1.
     pub hit_ratio: f64,

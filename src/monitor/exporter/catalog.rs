@@ -178,8 +178,11 @@ catalog! {
             "Memory of the keys with the rule EVICT no. Their writes fail above half of maxmemory."
             |now| now.hub.keyspace.pinned_bytes();
         Gauge "larder_memory_databases_bytes" []
-            "Memory of the databases 1 to 15 on a cluster node, including copies. Above half of maxmemory, they give way to other keys."
+            "Memory of all databases but the spread one on a cluster node, including copies. Above half of maxmemory, they give way to other keys."
             |now| now.hub.keyspace.all_databases_bytes();
+        Gauge "larder_memory_databases_unevictable_bytes" []
+            "The part of larder_memory_databases_bytes that may not be evicted. Under a volatile policy, a key without a TTL counts only at its primary."
+            |now| now.unevictable_databases_bytes;
         Gauge "larder_memory_max_bytes" []
             "Value of maxmemory; 0 for no limit."
             |now| now.hub.keyspace.limit_bytes();
@@ -522,7 +525,7 @@ catalog! {
             "Estimate of the keys in the lost slots and databases that started empty on this node."
             |now| &now.hub.cluster.counters.keys_lost;
         Counter "larder_cluster_databases_lost_total" []
-            "Databases from 1 to 15 that started empty on this node, because their last copy was lost."
+            "Whole databases that started empty on this node, because their last copy was lost."
             |now| &now.hub.cluster.counters.databases_lost;
         Counter "larder_cluster_gossip_messages_total" ["direction"]
             "Gossip messages sent or received."

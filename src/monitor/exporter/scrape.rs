@@ -29,6 +29,7 @@ pub(crate) struct Scrape<'a> {
     /// By their number, including empty ones, so that an emptied database reports 0 and not its
     /// last number.
     pub databases: Vec<DatabaseCounts>,
+    pub unevictable_databases_bytes: u64,
     pub rules: Vec<RuleUsage>,
     pub evicted: Vec<(EvictionPolicy, u64)>,
     pub expired: u64,
@@ -56,6 +57,7 @@ impl<'a> Scrape<'a> {
             removals,
             ..
         } = Census::of(&hub.keyspace);
+        let unevictable_databases_bytes = hub.keyspace.unevictable_databases_bytes();
         let rules = hub.rules.usage();
         let policy = hub.config.load().maxmemory_policy;
         let evicted = {
@@ -68,6 +70,7 @@ impl<'a> Scrape<'a> {
         Self {
             hub,
             databases: databases[..hub.config.load().databases as usize].to_vec(),
+            unevictable_databases_bytes,
             rules,
             evicted,
             expired: removals.expired,

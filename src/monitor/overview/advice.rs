@@ -28,9 +28,11 @@ const REPEATED_MISSES_MIN: u64 = 20;
 /// redis-cli.
 const SAFE_CHARACTERS: &str = ":_-./@#=+,{}|~ ";
 
-/// The advice for all nodes together.
+/// The advice for all nodes together. Each point of the curve is for the same multiple of every
+/// node's limit. Its sizes are the sums, unless they are to be those of the node `sized_by`.
 pub(crate) fn advise<'a>(
     curves: impl Iterator<Item = &'a NodeCurve>,
+    sized_by: Option<&NodeCurve>,
     prefixes: &[PrefixRow],
 ) -> Advice {
     let curves: Vec<&NodeCurve> = curves.collect();
@@ -46,7 +48,10 @@ pub(crate) fn advise<'a>(
         }
     };
 
-    let limit_bytes: f64 = curves.iter().map(|curve| curve.limit_bytes as f64).sum();
+    let limit_bytes: f64 = match sized_by {
+        Some(node) => node.limit_bytes as f64,
+        None => curves.iter().map(|curve| curve.limit_bytes as f64).sum(),
+    };
     let curve: [CurvePoint; FACTORS.len()] = std::array::from_fn(|at| CurvePoint {
         factor: FACTORS[at],
         limit_bytes: (limit_bytes * FACTORS[at]) as u64,
@@ -325,7 +330,7 @@ mod tests {
     }
 
     fn commands(rows: &[PrefixRow]) -> Vec<String> {
-        advise([].into_iter(), rows)
+        advise([].into_iter(), None, rows)
             .rules
             .into_iter()
             .map(|rule| rule.command)
@@ -348,7 +353,7 @@ mod tests {
             node([1.0; 7], 100.0),
         ];
         assert_eq!(
-            advise(nodes.iter(), &[]).sentences,
+            advise(nodes.iter(), None, &[]).sentences,
             [
                 "The hit ratio is 85.0 % with 8 GB.",
                 "2 GB less would cost 0.3 points of hit ratio, and 4 GB less would cost 7.5 points.",
@@ -364,7 +369,7 @@ mod tests {
                 policy: policy.into(),
                 ..node(hit_ratios, 1.0)
             };
-            advise([curve].iter(), &[]).sentences.concat()
+            advise([curve].iter(), None, &[]).sentences.concat()
         };
         let short_loop = [0.0, 0.0, 0.0, 0.0, 1.0, 1.0, 1.0];
         let long_loop_beside_hot_keys = [0.4, 0.45, 0.48, 0.5, 0.52, 0.53, 0.9];
@@ -385,7 +390,7 @@ mod tests {
                 prediction: Err(obstacle),
                 ..node([0.0; 7], 0.0)
             };
-            advise([node([0.9; 7], 1.0), other].iter(), &[])
+            advise([node([0.9; 7], 1.0), other].iter(), None, &[])
         };
         assert!(with(Obstacle::FewReads).sentences[3].contains("may be off"));
         assert!(with(Obstacle::NoLimit).curve.is_empty());

@@ -1,10 +1,10 @@
 //! Checks of the setup: settings that differ between nodes, snapshots and their disks,
 //! certificates, and copies that share a zone. Recent losses of keys and refused requests are
-//! shown in the same way.
+//! shown in the same way, and so are databases that have filled their nodes.
 //!
 //! The results may be public. They contain no secret, no path and no prefix of a key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -124,6 +124,7 @@ pub(crate) struct CheckedNode<'a> {
     pub name: &'a str,
     pub setup: &'a Setup,
     pub disk: Option<DiskRoom>,
+    pub filling_databases: &'a [usize],
 }
 
 /// Runs the checks that apply, and returns the failed ones first. A single server is no `cluster`.
@@ -132,8 +133,10 @@ pub(crate) fn run(
     cluster: Option<&Situation<'_>>,
     now_ms: u64,
 ) -> Vec<Check> {
+    let spread = cluster.map_or(0, |cluster| cluster.table.spread.number());
     let results = [
-        check_refusals(nodes, now_ms),
+        check_refusals(nodes, spread, now_ms),
+        check_databases(nodes, spread),
         check_settings(nodes),
         check_snapshots(nodes, now_ms),
         check_disks(nodes),
@@ -191,7 +194,7 @@ fn list(items: &[&str]) -> String {
 /// Shows the requests that were refused for their slots. Some applications catch that error and go
 /// on, for example without their rate limit. It is no matter of the cluster's health, because any
 /// client can cause it.
-fn check_refusals(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
+fn check_refusals(nodes: &[CheckedNode<'_>], spread: usize, now_ms: u64) -> Option<Check> {
     let mut names = Vec::new();
     let mut count = 0u64;
     let mut last_ms = 0;
@@ -214,9 +217,50 @@ fn check_refusals(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
         counted(count, "request"),
         duration(now_ms.saturating_sub(last_ms))
     );
-    let next_step = "Put /1 at the end of that application's URL, because database 1 behaves like one \
-        Redis; a cluster client must give its keys a common hash tag instead";
-    Some(failed("Refused requests", finding, next_step.to_owned()))
+    let whole = usize::from(spread == 0);
+    let next_step = format!(
+        "Put /{whole} at the end of that application's URL, because each database but {spread} behaves \
+         like one Redis; a cluster client must give its keys a common hash tag instead"
+    );
+    Some(failed("Refused requests", finding, next_step))
+}
+
+/// Names the whole databases that have filled a node, as in `Database 1 has filled a and b`.
+pub(crate) fn describe_filled(nodes: &[CheckedNode<'_>]) -> Option<String> {
+    let mut names = Vec::new();
+    let mut databases: BTreeSet<usize> = BTreeSet::new();
+    for node in nodes
+        .iter()
+        .filter(|node| !node.filling_databases.is_empty())
+    {
+        names.push(node.name);
+        databases.extend(node.filling_databases);
+    }
+    names.cold_sort();
+
+    let numbers: Vec<String> = databases.iter().map(usize::to_string).collect();
+    let numbers: Vec<&str> = numbers.iter().map(String::as_str).collect();
+    let subject = match numbers[..] {
+        [] => return None,
+        [number] => format!("Database {number} has"),
+        _ => format!("Databases {} have", list(&numbers)),
+    };
+    Some(format!(
+        "{subject} filled {}. More nodes alone will not help, because a database lives on one node, with a \
+         full copy on each replica",
+        list(&names)
+    ))
+}
+
+/// A full cache serves as it should, so this is no matter of the cluster's health. But the free
+/// memory of the other nodes hides it.
+fn check_databases(nodes: &[CheckedNode<'_>], spread: usize) -> Option<Check> {
+    let finding = describe_filled(nodes)?;
+    let next_step = format!(
+        "If it needs more room, raise maxmemory there, move another database away, or keep a plain \
+         cache in database {spread}, which is spread over all nodes"
+    );
+    Some(failed("Database size", finding, next_step))
 }
 
 /// Shows the values of the first parameter that differs, and the names of the others.
@@ -431,6 +475,7 @@ mod tests {
                 name,
                 setup,
                 disk: None,
+                filling_databases: &[],
             })
             .collect();
         run(&nodes, None, NOW_MS)
@@ -557,6 +602,7 @@ mod tests {
                 needed_bytes: 8 << 30,
                 free_bytes,
             }),
+            filling_databases: &[],
         };
         for (free_gb, is_ok) in [(10u64, true), (9, false), (1, false)] {
             let found = run(

@@ -85,8 +85,14 @@ impl Reports {
                 name: &report.name,
                 setup: &report.setup,
                 disk: report.storage.disk,
+                filling_databases: &report.usage.filling_databases,
             })
             .collect();
+        // A sum of all limits would suggest that another node gains as much as a higher limit.
+        let filled = current
+            .iter()
+            .filter(|report| !report.usage.filling_databases.is_empty())
+            .min_by_key(|report| (report.load.limit_bytes, &report.name));
         let health = worst_health(&view.health, &current);
 
         let mut overview = Overview {
@@ -118,6 +124,7 @@ impl Reports {
                     .flat_map(|report| &report.events),
             ),
             slots: layout.as_ref().map(Layout::slot_runs).unwrap_or_default(),
+            spread_database: view.table.map_or(0, |table| table.spread.number()),
             databases: layout.as_ref().map(Layout::databases).unwrap_or_default(),
             nodes,
             hot_keys: greatest(
@@ -141,7 +148,11 @@ impl Reports {
                 |client| client.per_second,
             ),
             checks: checks::run(&checked, view.situation.as_ref(), view.now_ms),
-            advice: advise(current.iter().map(|report| &report.usage.curve), &prefixes),
+            advice: advise(
+                current.iter().map(|report| &report.usage.curve),
+                filled.map(|report| &report.usage.curve),
+                &prefixes,
+            ),
             prefixes,
             waits: waits::merge(current.iter().flat_map(|report| &report.waits)),
         };
@@ -151,7 +162,14 @@ impl Reports {
             .splice(..0, checks::check_losses(&overview.events, view.now_ms));
 
         waits::add_advice(&mut overview.advice, &overview.waits);
-        if overview.advice.curve.is_empty() {
+        if let Some((report, finding)) = filled.zip(checks::describe_filled(&checked)) {
+            let sentence = format!(
+                "{finding}. Raise maxmemory on all nodes alike, or keep a plain cache in the spread \
+                 database {}. A prediction's sizes are those of {}.",
+                overview.spread_database, report.name
+            );
+            overview.advice.sentences.insert(0, sentence);
+        } else if overview.advice.curve.is_empty() {
             overview
                 .advice
                 .sentences

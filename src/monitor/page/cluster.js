@@ -88,12 +88,12 @@ function memory({ used_bytes, limit_bytes }, { compression: { saved_bytes } }) {
 }
 
 // Needs the colours of `showNodes`.
-export function showSlots({ slots, databases, nodes }) {
+export function showSlots({ slots, spread_database, databases, nodes }) {
   byId("slots").hidden = slots.length === 0;
   const runs = slots.map((run) => ({ ...run, owner: nodes[run.owner], target: nodes[run.target] }));
   const moving = runs.filter((run) => run.target);
   const unserved = slotCount(runs.filter(isUnserved));
-  const notes = [`${count(SLOTS)} by owner`];
+  const notes = [`of the spread database ${spread_database}`, `${count(SLOTS)} by owner`];
   if (moving.length > 0) notes.push(`${count(slotCount(moving))} migrating`);
   if (unserved > 0) notes.push(`${count(unserved)} not served`);
   const share = (node) =>

@@ -437,10 +437,14 @@ impl Keyspace {
     /// Tells the [simulations](crate::curve) the present limit, policy and reads. Call it a few
     /// times per second.
     pub fn tick_curve(&self, reads: ReadTotals, now_ms: u64) {
-        // With another limit, the copies would take about the same share.
         let budget = self.ledger.budget();
-        let room_bytes =
-            self.limit_bytes() as f64 * (1.0 - budget.copies as f64 / budget.data.max(1) as f64);
+        let usable_bytes = if self.all_databases_bytes().cast_signed() > budget.share() {
+            self.room_beyond_share() as f64
+        } else {
+            self.limit_bytes() as f64
+        };
+        // With another limit, the copies would take about the same share.
+        let room_bytes = usable_bytes * (1.0 - budget.copies as f64 / budget.data.max(1) as f64);
         let real = RealCache {
             limit_bytes: self.limit_bytes(),
             policy: self.policy(),

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 
 use crate::eviction::search::VictimSearch;
 use crate::keyspace::{Keyspace, OutOfMemory};
+use larder_base::limits::DATABASES_MAX;
 use larder_base::slot::Slot;
 
 impl Keyspace {
@@ -40,36 +41,80 @@ impl Keyspace {
             .sum()
     }
 
+    /// The part of [`Self::all_databases_bytes`] that the policy may not evict. It waits for the
+    /// shard of each database.
+    pub fn unevictable_databases_bytes(&self) -> u64 {
+        if !self.evicts() {
+            return self.all_databases_bytes();
+        }
+        let mut bytes = 0;
+        for shard in self.shard_map().hash_shards()..self.shards() {
+            for (_, db) in self.lock(shard).dbs() {
+                // A copy has no entries of its own. Only its primary sums up those with a TTL.
+                bytes += if self.evicts_any_key() || db.entries() == 0 {
+                    db.eviction.pinned_bytes()
+                } else {
+                    db.used_bytes().saturating_sub(
+                        db.reusable_bytes() + db.overhead_bytes() + db.evictable_bytes(),
+                    )
+                };
+            }
+        }
+        bytes as u64
+    }
+
+    /// The databases that have no room to grow on this node, as primaries or as copies. Eviction
+    /// keeps them just short of outgrowing it, so they are judged with one more transaction.
+    pub fn filling_databases(&self) -> Vec<usize> {
+        let allowance = self.ledger.budget().allowance();
+        let fills = |db: &usize| {
+            let shard = self.map_of(*db).database_shards().start;
+            self.live_bytes(shard) > 0 && self.outgrown_bytes_after(shard, allowance) > 0
+        };
+        (0..DATABASES_MAX).filter(fills).collect()
+    }
+
+    /// The data that this node holds at most while its databases exceed their share. They leave
+    /// room in which the other keys can grow.
+    pub(crate) fn room_beyond_share(&self) -> i64 {
+        let budget = self.ledger.budget();
+        budget.level.min(budget.limit - budget.last_eighth())
+    }
+
     fn live_bytes(&self, shard: usize) -> i64 {
         let shared = &self.shards[shard];
         (shared.used.load(Ordering::Relaxed) - shared.reusable.load(Ordering::Relaxed)).max(0)
     }
 
     /// Bytes by which the database of a shard has outgrown the node; 0 for a hash shard.
-    #[inline(never)]
     fn outgrown_bytes(&self, shard: usize) -> i64 {
+        self.outgrown_bytes_after(shard, 0)
+    }
+
+    /// As [`Self::outgrown_bytes`], if the database had `added` more.
+    #[inline(never)]
+    fn outgrown_bytes_after(&self, shard: usize, added: i64) -> i64 {
         let database_shards = self.shard_map().hash_shards()..self.shards();
         if !database_shards.contains(&shard) {
             return 0;
         }
         let budget = self.ledger.budget();
         let beyond_share = self.all_databases_bytes().cast_signed() - budget.share();
-        if beyond_share <= 0 {
+        if beyond_share + added <= 0 {
             return 0;
         }
-        // Beyond their share, the databases leave room in which the other keys can grow.
         let live_bytes = self
             .used_bytes()
             .saturating_sub(self.reusable_bytes())
             .cast_signed();
-        let beyond_room = live_bytes - budget.level.min(budget.limit - budget.last_eighth());
+        let beyond_room = live_bytes - self.room_beyond_share();
         // A small database must not lose keys because its neighbour is too large.
         let used_databases = database_shards
             .filter(|&other| self.live_bytes(other) > 0)
             .count()
             .max(1);
         let beyond_own_part = self.live_bytes(shard) - budget.share() / used_databases as i64;
-        beyond_share.min(beyond_room).min(beyond_own_part).max(0)
+        (beyond_share.min(beyond_room).min(beyond_own_part) + added).max(0)
     }
 
     /// Evicts in a shard for at most `slices`, while its database has outgrown the node. The caller

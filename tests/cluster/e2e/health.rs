@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use support::client::Client;
 use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::documents::noise;
 use support::http;
 use support::program::larder_path;
 use support::server::{Server, wait_until};
@@ -180,6 +181,35 @@ fn a_cluster_without_a_quorum_is_down() {
             &parts,
         );
     }
+}
+
+#[test]
+fn the_status_and_the_advice_name_a_database_that_has_filled_its_node() {
+    let flags = ["--maxmemory", "32mb", "--cluster-spread-database", "15"];
+    let cluster = Cluster::start(3, &[PORTS, &flags].concat());
+    cluster.wait_ok();
+    let mut client = Client::connect(gateway(&cluster, 1)).expect("a gateway");
+    for number in 0..400 {
+        let reply = client.cmd(&["SET", &format!("page:{number}"), &noise(number, 200_000)]);
+        assert!(!reply.is_error(), "{reply}");
+    }
+    wait_for_status(&cluster, "Database 0 has filled");
+    wait_for_status(&cluster, "it is safe to stop one node");
+
+    let parts = [
+        "More nodes alone will not help",
+        "keep a plain cache in database 15",
+        "spread   database 15",
+    ];
+    let status = larder(cluster.address(0), &["cluster", "status"]);
+    check(&status, 0, "health   ok", &parts);
+    let advice = larder(cluster.address(0), &["advise"]);
+    check(&advice, 0, "Database 0 has filled", &parts[..1]);
+    assert!(!advice.stdout.contains("gain nothing"), "{}", advice.stdout);
+
+    client.cmd(&["SELECT", "15"]);
+    client.cmd(&["EVAL", "return 1", "2", "a", "b"]);
+    wait_for_status(&cluster, "Put /0 at the end");
 }
 
 #[test]

@@ -67,7 +67,7 @@ const UNREPLICATED: &[&str] = &["LarderHealthDegraded"];
 const LOST: &[&str] = &["LarderKeysLost"];
 /// The alert for a database that fills its node.
 const OUTGROWN: &[&str] = &["LarderDatabasesLarge"];
-/// The alert for an application that needs database 1.
+/// The alert for an application that needs a whole database.
 const MISPLACED: &[&str] = &["LarderCrossSlotRequests"];
 /// Alerts for certificates, files and logins.
 const INSECURE: &[&str] = &[
@@ -727,7 +727,7 @@ fn the_alert_for_missing_replicas_fires() {
 
 #[test]
 #[ignore = "nightly: slow; rules.rs tests each alert with promtool"]
-fn the_alert_for_a_large_database_fires_before_its_keys_are_evicted() {
+fn the_alert_for_a_large_database_fires_before_its_writes_fail() {
     if !prometheus::is_installed() {
         return;
     }
@@ -736,6 +736,7 @@ fn the_alert_for_a_large_database_fires_before_its_keys_are_evicted() {
     cluster.wait_ok();
     let mut client =
         Client::connect(SocketAddr::new(cluster.address(0).ip(), GATEWAY_PORT)).expect("a gateway");
+    client.check("CONFIG SET maxmemory-policy volatile-lru", "OK");
     client.check("SELECT 1", "OK");
     for number in 0..280 {
         assert!(

@@ -532,16 +532,21 @@ tests:
         eval_time: 11m
         exp_samples:
           - {labels: '{alertname="LarderMemoryResident", node="cache-a"}', value: 1}
-  - name: the databases of one node grow, and another node has no limit
+  - name: a queue grows on one node, another has no limit, and a cache fills a third
     interval: 1m
     input_series:
       - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
       - {series: 'larder_node_info{job="larder", instance="a:9121", node="cache-a"}', values: '1x200'}
       - {series: 'up{job="larder", instance="b:9121"}', values: '1x200'}
       - {series: 'larder_node_info{job="larder", instance="b:9121", node="cache-b"}', values: '1x200'}
-      - {series: 'larder_memory_databases_bytes{job="larder", instance="a:9121"}', values: '305+10x20'}
+      - {series: 'larder_memory_databases_unevictable_bytes{job="larder", instance="a:9121"}', values: '305+10x20'}
       - {series: 'larder_memory_max_bytes{job="larder", instance="a:9121"}', values: '1000x20'}
-      - {series: 'larder_memory_databases_bytes{job="larder", instance="b:9121"}', values: '900x20'}
+      - {series: 'up{job="larder", instance="c:9121"}', values: '1x200'}
+      - {series: 'larder_node_info{job="larder", instance="c:9121", node="cache-c"}', values: '1x200'}
+      - {series: 'larder_memory_databases_bytes{job="larder", instance="c:9121"}', values: '875x20'}
+      - {series: 'larder_memory_databases_unevictable_bytes{job="larder", instance="c:9121"}', values: '0x20'}
+      - {series: 'larder_memory_max_bytes{job="larder", instance="c:9121"}', values: '1000x20'}
+      - {series: 'larder_memory_databases_unevictable_bytes{job="larder", instance="b:9121"}', values: '900x20'}
       - {series: 'larder_memory_max_bytes{job="larder", instance="b:9121"}', values: '0x20'}
     promql_expr_test:
       - expr: *firing
