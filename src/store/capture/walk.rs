@@ -191,7 +191,7 @@ pub fn find_field_ttl_keys(keyspace: &Keyspace) -> FieldTtlKeys {
     for shard in 0..keyspace.shards() {
         for (_, db) in keyspace.lock(shard).dbs() {
             found.add_all(
-                db.hashes_with_field_ttl(),
+                db.field_expiry.index.entries(),
                 db.field_expiry
                     .index
                     .handles()

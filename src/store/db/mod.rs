@@ -179,9 +179,18 @@ impl Db {
         found.handle
     }
 
-    /// Number of hashes with an expiring field.
+    /// Number of hashes with an expiring field. Entries of hidden slots do not count.
     pub fn hashes_with_field_ttl(&self) -> usize {
-        self.field_expiry.index.entries()
+        if self.observers.hidden_counts().0 == 0 {
+            return self.field_expiry.index.entries();
+        }
+        let slots = self
+            .table
+            .shard_map
+            .local_slots()
+            .zip(&self.field_expiry.by_slot);
+        let visible = slots.filter(|&(slot, &count)| count > 0 && !self.observers.is_hidden(slot));
+        visible.map(|(_, &count)| count as usize).sum()
     }
 
     /// Iterates over the visible keys.

@@ -45,6 +45,8 @@ fn next_field_expiry_in(cell: &[u8], objects: &ObjectTable) -> Option<u64> {
 #[derive(Debug, Default)]
 pub(crate) struct FieldExpiry {
     pub(crate) index: ExpiryIndex,
+    /// Their number in each slot; empty until the first one.
+    pub(crate) by_slot: Vec<u32>,
 }
 
 impl FieldExpiry {
@@ -75,6 +77,12 @@ impl FieldExpiry {
         new: Handle,
         new_ms: Option<u64>,
     ) {
+        if old_ms.is_some() != new_ms.is_some() {
+            self.by_slot.resize(table.shard_map.slots_per_shard(), 0);
+            let count = &mut self.by_slot[table.slot(new).index()];
+            *count = *count + u32::from(new_ms.is_some()) - u32::from(old_ms.is_some());
+        }
+
         if let Some(old_ms) = old_ms {
             self.index.remove(old_ms, old);
         }
@@ -89,7 +97,7 @@ impl FieldExpiry {
     #[inline]
     pub(crate) fn remove(&mut self, table: &EntryTable, handle: Handle) {
         if let Some(expires_at_ms) = next_field_expiry_ms(table, handle) {
-            self.index.remove(expires_at_ms, handle);
+            self.reschedule(table, handle, Some(expires_at_ms), handle, None);
         }
     }
 
@@ -103,6 +111,7 @@ impl FieldExpiry {
             .filter(|&handle| next_field_expiry_ms(table, handle).is_some())
             .count();
         assert_eq!(with_ttl, self.index.entries());
+        assert_eq!(with_ttl, self.by_slot.iter().sum::<u32>() as usize);
     }
 }
 
