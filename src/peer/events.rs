@@ -1,7 +1,6 @@
 //! Records the events of the cluster as this node sees them: changes of the slot table, losses, and
-//! times without a quorum.
+//! times without a quorum. The same task exchanges the nodes' key counts and totals.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,6 +12,7 @@ use crate::tick;
 use larder_base::clock::millis;
 use larder_base::text::duration;
 use larder_cluster::forecast::KeyCount;
+use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::SlotTable;
 use larder_hub::cluster::NodeState;
@@ -20,6 +20,7 @@ use larder_hub::events::key_estimates::KeyEstimates;
 use larder_hub::events::losses::LossWatch;
 use larder_hub::events::slots::SlotWatch;
 use larder_hub::events::{Event, EventKind, members, paths};
+use larder_hub::stats::cluster::{Announcement, NodeTotals, add};
 
 /// Time between two counts of this node's keys.
 const COUNT_PERIOD: Duration = Duration::from_secs(1);
@@ -66,6 +67,7 @@ pub(crate) async fn follow_tables(node: Arc<Node>) {
         }
 
         record_unannounced_loss(&node, &mut keys);
+        collect_totals(&node, &table);
         before = table;
 
         tokio::select! {
@@ -171,19 +173,21 @@ fn changes(
 
 /// Announces the numbers of this node's keys, and takes those of the others.
 fn exchange_key_counts(node: &Node, table: &SlotTable, keys: &mut KeyEstimates) {
-    if table
-        .current_member(node.id(), node.incarnation())
-        .is_some()
-        && let Some(counts) = count_keys(node, table)
-    {
+    if let Some(totals) = NodeTotals::measure(node.hub()) {
+        let is_member = table
+            .current_member(node.id(), node.incarnation())
+            .is_some();
         node.gossip().update_metadata(|metadata| {
-            counts.announce(metadata);
-            keys.note(
-                table,
-                node.id(),
-                metadata.key_count,
-                &metadata.database_keys,
-            );
+            metadata.totals = totals;
+            if is_member {
+                announce_key_counts(node, table, metadata);
+                keys.note(
+                    table,
+                    node.id(),
+                    metadata.key_count,
+                    &metadata.database_keys,
+                );
+            }
         });
     }
 
@@ -207,49 +211,52 @@ fn exchange_key_counts(node: &Node, table: &SlotTable, keys: &mut KeyEstimates) 
     node.hub().events.set_key_estimates(keys.to_runs());
 }
 
-/// The keys in the slots of this node.
-struct OwnKeys {
-    hash_slots: KeyCount,
-    databases: BTreeMap<usize, u64>,
+/// Sums up the totals that the other nodes have announced, for INFO at the gateway.
+fn collect_totals(node: &Node, table: &SlotTable) {
+    let view = node.gossip().view().borrow().clone();
+    let mut announcements = Vec::new();
+    for peer in view.peers.values().filter(|peer| peer.id != node.id()) {
+        announcements.push(Announcement {
+            process: NodeProcess {
+                id: peer.id,
+                incarnation: peer.incarnation,
+            },
+            is_member: table.current_member(peer.id, peer.incarnation).is_some(),
+            totals: &peer.metadata.totals,
+            cluster_counters: peer.metadata.cluster_counters,
+        });
+    }
+
+    node.gossip().update_metadata(|metadata| {
+        let mut others = node.hub().stats.other_nodes.lock();
+        others.update(metadata.totals.counters, &announcements);
+        others.is_known |=
+            table.present().count() == 1 || announcements.iter().any(|other| other.is_member);
+        metadata.cluster_counters = add(metadata.totals.counters, others.sum.counters);
+    });
 }
 
-/// `None` while a long command has a shard.
-fn count_keys(node: &Node, table: &SlotTable) -> Option<OwnKeys> {
-    let keyspace = &node.hub().keyspace;
+/// Replaces the announced key counts that have changed enough for a new estimate.
+fn announce_key_counts(node: &Node, table: &SlotTable, metadata: &mut NodeMetadata) {
     let owned = table.owned_slots(node.id());
-    let mut databases = BTreeMap::new();
-    for slot in owned.database_part().iter() {
-        let db = table.spread.database_of(slot);
-        databases.insert(db, keyspace.entries_unless_busy(db)?);
-    }
+    let keys_of = metadata.totals.databases.map(|[keys, ..]| keys);
     let hash_slots = KeyCount {
-        keys: keyspace.entries_unless_busy(table.spread.number())?,
+        keys: keys_of[table.spread.number()],
         slots: owned.hash_part().len() as u64,
     };
-    Some(OwnKeys {
-        hash_slots,
-        databases,
-    })
-}
+    if hash_slots.has_changed_since(metadata.key_count) {
+        metadata.key_count = hash_slots;
+    }
 
-impl OwnKeys {
-    /// Replaces the announced counts that have changed enough.
-    fn announce(&self, metadata: &mut NodeMetadata) {
-        if self.hash_slots.has_changed_since(metadata.key_count) {
-            metadata.key_count = self.hash_slots;
-        }
+    let announced = std::mem::take(&mut metadata.database_keys);
+    let in_one_slot = |keys| KeyCount { keys, slots: 1 };
+    for slot in owned.database_part().iter() {
+        let db = table.spread.database_of(slot);
+        let is_close = |keys: &u64| !in_one_slot(keys_of[db]).has_changed_since(in_one_slot(*keys));
+        let keys = announced.get(&db).copied().filter(is_close);
         metadata
             .database_keys
-            .retain(|db, _| self.databases.contains_key(db));
-        for (&db, &keys) in &self.databases {
-            let announced = metadata.database_keys.entry(db).or_insert(keys);
-            if (KeyCount { keys, slots: 1 }).has_changed_since(KeyCount {
-                keys: *announced,
-                slots: 1,
-            }) {
-                *announced = keys;
-            }
-        }
+            .insert(db, keys.unwrap_or(keys_of[db]));
     }
 }
 

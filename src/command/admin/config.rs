@@ -258,6 +258,7 @@ fn resetstat(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let totals = cx.hub.stats.totals();
     let removals = Census::take(&mut cx.data).removals;
     cx.hub.stats.baseline.set(totals, removals);
+    cx.hub.stats.other_nodes.lock().reset();
     cx.hub.clients.reset_counters();
     for stats in cx.hub.stats.threads() {
         stats.errors.reset();

@@ -5,12 +5,14 @@
 //!   lock, no lookup by name
 //! - [`errors`]: error replies by code
 //! - [`baseline`]: counters at the last CONFIG RESETSTAT
+//! - [`cluster`]: the totals of the cluster, for INFO at a gateway
 //! - [`latency`]: the latency monitor
 //! - [`rates`]: commands and bytes per second
 //! - [`slowlog`]: the slow log
 //! - [`usage`]: the most used keys and prefixes, which [`top`] counts
 
 pub(crate) mod baseline;
+pub mod cluster;
 pub mod errors;
 pub mod histogram;
 pub mod latency;
@@ -46,6 +48,7 @@ pub struct Stats {
     commands: usize,
     /// The counters at the last CONFIG RESETSTAT.
     pub baseline: baseline::Baseline,
+    pub other_nodes: Mutex<cluster::OtherNodes>,
     /// Commands and bytes per second.
     pub rates: rates::Rates,
     pub latency: latency::LatencyMonitor,
@@ -76,6 +79,7 @@ impl Stats {
             choice: Mutex::new(()),
             commands,
             baseline: Default::default(),
+            other_nodes: Default::default(),
             rates: Default::default(),
             latency: Default::default(),
             slowlog: Default::default(),

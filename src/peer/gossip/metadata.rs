@@ -11,6 +11,7 @@ use larder_base::limits::GOSSIP_VALUE_MAX_BYTES;
 use larder_cluster::forecast::{KeyCount, NodeMemory};
 use larder_cluster::health::{Bottleneck, TimeoutAdvice};
 use larder_cluster::id::{ClusterId, NodeId};
+use larder_hub::stats::cluster::{Counters, NodeTotals};
 
 /// Metadata of a node, except its id and incarnation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,6 +52,10 @@ pub struct NodeMetadata {
     pub key_count: KeyCount,
     /// The same for the whole databases that the node owns, by their numbers.
     pub database_keys: BTreeMap<usize, u64>,
+    /// The node's part of what INFO shows at a gateway.
+    pub totals: NodeTotals,
+    /// The counters of the whole cluster, as far as the node knows them.
+    pub cluster_counters: Counters,
     /// Number of the last step of its wall clock while that is recent, and 0 afterwards. `None`
     /// before the first one.
     pub clock_step: Option<u64>,
@@ -98,10 +103,7 @@ impl NodeMetadata {
             text("name", self.name.clone()),
             flag("dir", self.has_dir),
             text("levels", self.levels.to_string()),
-            text(
-                "table",
-                format!("{}:{}", self.table_generation, self.table_version),
-            ),
+            text("table", join(&[self.table_generation, self.table_version])),
             text(
                 "cluster",
                 if self.cluster.is_bootstrapped() {
@@ -115,12 +117,9 @@ impl NodeMetadata {
             text("distant", distant.collect()),
             text(
                 "memory",
-                format!("{}:{}", self.memory.used_bytes, self.memory.limit_bytes),
+                join(&[self.memory.used_bytes, self.memory.limit_bytes]),
             ),
-            text(
-                "keys",
-                format!("{}:{}", self.key_count.keys, self.key_count.slots),
-            ),
+            text("keys", join(&[self.key_count.keys, self.key_count.slots])),
             text(
                 "dbkeys",
                 self.database_keys
@@ -128,8 +127,15 @@ impl NodeMetadata {
                     .map(|(db, keys)| format!("{db}:{keys};"))
                     .collect(),
             ),
+            text("bytes", join(&self.totals.memory)),
+            // The node's own counters must arrive before the total that includes them.
+            text("counts", join(&self.totals.counters)),
+            text("allcounts", join(&self.cluster_counters)),
         ];
 
+        for (db, keys) in self.totals.databases.iter().enumerate() {
+            values.push((format!("db{db}"), join(keys)));
+        }
         values.extend(self.clock_step.map(|step| text("step", step.to_string())));
         values.extend([
             text(INCARNATION, incarnation.to_string()),
@@ -137,6 +143,16 @@ impl NodeMetadata {
         ]);
         values
     }
+}
+
+fn join(numbers: &[u64]) -> String {
+    Vec::from_iter(numbers.iter().map(u64::to_string)).join(":")
+}
+
+/// Reads the result of [`join`].
+fn split<const N: usize>(text: &str) -> Option<[u64; N]> {
+    let numbers: Option<Vec<u64>> = text.split(':').map(|part| part.parse().ok()).collect();
+    numbers?.try_into().ok()
 }
 
 /// Reason that the values of a node cannot be used.
@@ -188,11 +204,7 @@ impl NodeMetadata {
             "name" => self.name = value.to_owned(),
             "dir" => self.has_dir = !value.is_empty(),
             "levels" => self.levels = value.parse().ok()?,
-            "table" => {
-                let (generation, version) = value.split_once(':')?;
-                self.table_generation = generation.parse().ok()?;
-                self.table_version = version.parse().ok()?;
-            }
+            "table" => [self.table_generation, self.table_version] = split(value)?,
             "cluster" if value.is_empty() => self.cluster = ClusterId(0),
             "cluster" => self.cluster = ClusterId(u128::from_str_radix(value, 16).ok()?),
             "voteless" => self.cannot_vote = !value.is_empty(),
@@ -212,13 +224,7 @@ impl NodeMetadata {
                 }
             }
             "step" => self.clock_step = Some(value.parse().ok()?),
-            "keys" => {
-                let (keys, slots) = value.split_once(':')?;
-                self.key_count = KeyCount {
-                    keys: keys.parse().ok()?,
-                    slots: slots.parse().ok()?,
-                };
-            }
+            "keys" => [self.key_count.keys, self.key_count.slots] = split(value)?,
             "dbkeys" => {
                 for count in value.split_terminator(';') {
                     let (db, keys) = count.split_once(':')?;
@@ -226,12 +232,15 @@ impl NodeMetadata {
                         .insert(db.parse().ok()?, keys.parse().ok()?);
                 }
             }
-            "memory" => {
-                let (used_bytes, limit_bytes) = value.split_once(':')?;
-                self.memory.used_bytes = used_bytes.parse().ok()?;
-                self.memory.limit_bytes = limit_bytes.parse().ok()?;
+            "memory" => [self.memory.used_bytes, self.memory.limit_bytes] = split(value)?,
+            "bytes" => self.totals.memory = split(value)?,
+            "counts" => self.totals.counters = split(value)?,
+            "allcounts" => self.cluster_counters = split(value)?,
+            _ => {
+                if let Some(Ok(db)) = key.strip_prefix("db").map(str::parse::<usize>) {
+                    *self.totals.databases.get_mut(db)? = split(value)?;
+                }
             }
-            _ => {}
         }
         Some(())
     }
@@ -270,6 +279,7 @@ mod tests {
     use larder_base::rng::Rng;
     use larder_cluster::forecast::{KeyCount, NodeMemory};
     use larder_cluster::id::{ClusterId, NodeId};
+    use larder_hub::stats::cluster::NodeTotals;
 
     fn read(values: &[(String, String)]) -> Result<(NodeId, u64, NodeMetadata), MetadataError> {
         decode(
@@ -311,6 +321,12 @@ mod tests {
             },
             key_count: KeyCount { keys: 9, slots: 4 },
             database_keys: [(1, 70), (15, 0)].into(),
+            totals: NodeTotals {
+                counters: [u64::MAX; 5],
+                memory: [1, 2, 3, 4, 5],
+                databases: std::array::from_fn(|db| [db as u64, 6, 7]),
+            },
+            cluster_counters: [8, 9, 10, 11, 12],
             clock_step: Some(2),
         };
         assert_eq!(read(&member.encode(id, 9)), Ok((id, 9, member)));

@@ -202,6 +202,12 @@ fn the_metadata_of_a_node_is_frozen() {
             slots: 12,
         },
         database_keys: [(1, 14), (15, 16)].into(),
+        totals: larder::hub::stats::cluster::NodeTotals {
+            counters: [17, 18, 19, 20, 21],
+            memory: [22, 23, 24, 25, 26],
+            databases: std::array::from_fn(|db| [db as u64, 27, 28]),
+        },
+        cluster_counters: [29, 30, 31, 32, 33],
         clock_step: None,
     };
     let new_node = NodeMetadata {

@@ -27,6 +27,7 @@ use crate::core::spec::flags::{LOADING, STALE};
 use crate::core::spec::rules::{GatewayRule, NodeMerge, SentinelRule};
 use crate::core::spec::{CommandGroup, Spec, category};
 use larder_hub::clients::flag;
+use larder_hub::stats::cluster::{Counters, NodeTotals};
 use larder_hub::stats::workers::CommandTotals;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -174,6 +175,10 @@ struct InfoContext<'a, 'b> {
     cx: &'a mut Cx<'b>,
     census: OnceCell<Rc<Census>>,
     commands: OnceCell<Vec<CommandTotals>>,
+    /// What the other nodes add to the keys and the memory. It is zero except at a gateway.
+    others: NodeTotals,
+    /// What they add to the counters; `None` while that is unknown.
+    other_counters: Option<Counters>,
 }
 
 impl InfoContext<'_, '_> {
@@ -231,10 +236,21 @@ fn info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         SECTIONS
     };
 
+    // The gateway sends a lone `INFO keyspace` to all nodes, and adds up their replies itself.
+    let is_part = requested == ["keyspace"] && !cx.data.keeps_locks && !cx.session.in_script;
+    let (others, other_counters) = if cx.session.serves_gateway() && !is_part {
+        let others = cx.hub.stats.other_nodes.lock();
+        (others.sum, others.recent_counters())
+    } else {
+        (NodeTotals::default(), Some(Counters::default()))
+    };
+
     let mut context = InfoContext {
         cx,
         census: OnceCell::new(),
         commands: OnceCell::new(),
+        others,
+        other_counters,
     };
     let mut text = InfoText::default();
     for section in sections {

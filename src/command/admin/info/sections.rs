@@ -11,11 +11,11 @@ use larder_base::clock::millis;
 use larder_base::os::{OS, OperatingSystem};
 use larder_base::text::human_memory as human;
 use larder_base::version::{self, LARDER_VERSION};
-use larder_config::container;
 use larder_hub::Hub;
 use larder_hub::clients::{Client, flag};
 use larder_hub::memory::allocator;
 use larder_hub::pubsub::SubscriptionKind;
+use larder_hub::stats::cluster::{self as totals, NO_LIMIT, add};
 use larder_hub::stats::errors::ErrorCounts;
 
 pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
@@ -211,9 +211,11 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
     let keyspace = &hub.keyspace;
     let shown = shown_bytes(hub, context.cx.session);
-    let used = shown(keyspace.counted_bytes());
+    let own = totals::memory(keyspace, census.sum(|counts| counts.overhead_bytes));
+    let [used, peak, overhead, system, limit] = add(own, context.others.memory);
+    let [used, peak, own_used] = [used, peak, keyspace.counted_bytes()].map(shown);
+    let limit = if limit == NO_LIMIT { 0 } else { limit };
     let resident = OS.resident_bytes();
-    let overhead = census.sum(|counts| counts.overhead_bytes);
     let entries = census.sum(|counts| counts.keys);
 
     let own_buffers: u64 = hub
@@ -228,15 +230,9 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("used_memory_human", human(used));
     text.field("used_memory_rss", resident);
     text.field("used_memory_rss_human", human(resident));
-    text.field("used_memory_peak", shown(keyspace.peak_bytes()));
-    text.field(
-        "used_memory_peak_human",
-        human(shown(keyspace.peak_bytes())),
-    );
-    text.field(
-        "used_memory_peak_perc",
-        percent(used, shown(keyspace.peak_bytes())),
-    );
+    text.field("used_memory_peak", peak);
+    text.field("used_memory_peak_human", human(peak));
+    text.field("used_memory_peak_perc", percent(used, peak));
 
     text.field("used_memory_overhead", overhead);
     text.field("used_memory_startup", 0);
@@ -246,18 +242,17 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         percent(used.saturating_sub(overhead), used),
     );
 
-    let system = *container::INITIAL_MEMORY_BYTES;
     text.field("total_system_memory", system);
     text.field("total_system_memory_human", human(system));
     script_fields(text, hub);
-    text.field("maxmemory", keyspace.limit_bytes());
-    text.field("maxmemory_human", human(keyspace.limit_bytes()));
+    text.field("maxmemory", limit);
+    text.field("maxmemory_human", human(limit));
     text.field(
         "maxmemory_policy",
         rule_effects::shown_policy(hub, context.cx.session).name(),
     );
 
-    let accounted = hub.process.resident.accounted_bytes(used);
+    let accounted = hub.process.resident.accounted_bytes(own_used);
     text.field("mem_fragmentation_ratio", ratio(resident, accounted));
     text.field(
         "mem_fragmentation_bytes",
@@ -276,7 +271,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("mem_allocator", "jemalloc");
     text.field(
         "mem_bytes_per_entry",
-        used.checked_div(entries).unwrap_or(0),
+        own_used.checked_div(entries).unwrap_or(0),
     );
 
     text.field("active_defrag_running", 0);
@@ -348,11 +343,18 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("sync_partial_ok", 0);
     text.field("sync_partial_err", 0);
 
-    text.field("expired_subkeys", removals.expired_fields);
-    text.field("expired_keys", removals.expired);
+    // A gateway that has just started leaves these out, because they would seem to fall to zero.
+    if let Some(others) = context.other_counters {
+        let own = totals::counters(recent.keyspace_hits, recent.keyspace_misses, removals);
+        let [hits, misses, evicted, expired, expired_fields] = add(own, others);
+        text.field("keyspace_hits", hits);
+        text.field("keyspace_misses", misses);
+        text.field("evicted_keys", evicted);
+        text.field("expired_subkeys", expired_fields);
+        text.field("expired_keys", expired);
+    }
     text.field("expired_stale_perc", "0.00");
     text.field("expired_time_cap_reached_count", 0);
-    text.field("evicted_keys", removals.evicted);
     text.field("evicted_scripts", context.cx.hub.scripting.cache.evicted());
     text.field("evicted_clients", hub.clients.memory.evicted());
 
@@ -361,8 +363,6 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         text.field(&format!("acl_access_denied_{name}"), count);
     }
 
-    text.field("keyspace_hits", recent.keyspace_hits);
-    text.field("keyspace_misses", recent.keyspace_misses);
     text.field("fill_waits", recent.fill_waits);
     text.field("fill_wait_timeouts", recent.fill_wait_timeouts);
     text.field("pubsub_channels", hub.pubsub.len(SubscriptionKind::Channel));
@@ -531,16 +531,15 @@ pub(super) fn cluster(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
 pub(super) fn keyspace(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let census = context.census();
     for (number, counts) in census.databases.iter().enumerate() {
-        if counts.keys == 0 {
+        let own = [counts.keys, counts.expiring, counts.with_expiring_fields];
+        let [keys, expires, subexpiry] = add(own, context.others.databases[number]);
+        if keys == 0 {
             continue;
         }
         let ttl_ms = census.average_ttl_ms(context.cx, number);
         text.field(
             &format!("db{number}"),
-            format_args!(
-                "keys={},expires={},avg_ttl={ttl_ms},subexpiry={}",
-                counts.keys, counts.expiring, counts.with_expiring_fields
-            ),
+            format_args!("keys={keys},expires={expires},avg_ttl={ttl_ms},subexpiry={subexpiry}"),
         );
     }
 }

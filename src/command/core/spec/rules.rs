@@ -99,8 +99,8 @@ pub enum NodeMerge {
     RandomKey,
     /// The keys with the most requests among the replies to HOTKEYS GET.
     HotKeys,
-    /// Sums for each database, of the replies to `INFO keyspace`. Other sections concern the
-    /// connected node only.
+    /// Sums for each database, of the replies to `INFO keyspace`. Any other INFO waits for no
+    /// other node.
     Keyspace,
     /// One node per call: the owner of the slot in the cursor.
     Scan,
