@@ -193,10 +193,8 @@ impl Status {
             },
         );
         let spread = number("cluster_spread_database");
-        text += &line(
-            "spread",
-            &format!("database {spread}; each other database lives on one node"),
-        );
+        let spread = format!("database {spread}; each other database lives on one node");
+        text += &line("spread", &spread);
         text += &line("slots", &slots);
 
         if let wanted @ 1.. = number("cluster_replicas") {

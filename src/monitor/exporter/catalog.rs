@@ -177,11 +177,8 @@ catalog! {
         Gauge "larder_memory_pinned_bytes" []
             "Memory of the keys with the rule EVICT no. Their writes fail above half of maxmemory."
             |now| now.hub.keyspace.pinned_bytes();
-        Gauge "larder_memory_databases_bytes" []
-            "Memory of all databases but the spread one on a cluster node, including copies. Above half of maxmemory, they give way to other keys."
-            |now| now.hub.keyspace.all_databases_bytes();
         Gauge "larder_memory_databases_unevictable_bytes" []
-            "The part of larder_memory_databases_bytes that may not be evicted. Under a volatile policy, a key without a TTL counts only at its primary."
+            "Memory that may not be evicted in all databases but the spread one, on a cluster node and including copies. Under a volatile policy, a key without a TTL counts only at its primary."
             |now| now.unevictable_databases_bytes;
         Gauge "larder_memory_max_bytes" []
             "Value of maxmemory; 0 for no limit."

@@ -225,7 +225,7 @@ fn check_refusals(nodes: &[CheckedNode<'_>], spread: usize, now_ms: u64) -> Opti
     Some(failed("Refused requests", finding, next_step))
 }
 
-/// Names the whole databases that have filled a node, as in `Database 1 has filled a and b`.
+/// Names the whole databases that have filled a node, and these nodes; `None` if there are none.
 pub(crate) fn describe_filled(nodes: &[CheckedNode<'_>]) -> Option<String> {
     let mut names = Vec::new();
     let mut databases: BTreeSet<usize> = BTreeSet::new();
@@ -240,14 +240,10 @@ pub(crate) fn describe_filled(nodes: &[CheckedNode<'_>]) -> Option<String> {
 
     let numbers: Vec<String> = databases.iter().map(usize::to_string).collect();
     let numbers: Vec<&str> = numbers.iter().map(String::as_str).collect();
-    let subject = match numbers[..] {
-        [] => return None,
-        [number] => format!("Database {number} has"),
-        _ => format!("Databases {} have", list(&numbers)),
-    };
+    let databases = (!numbers.is_empty()).then(|| list(&numbers))?;
     Some(format!(
-        "{subject} filled {}. More nodes alone will not help, because a database lives on one node, with a \
-         full copy on each replica",
+        "The keys of database {databases} have filled {}. More nodes alone will not help, because a \
+         database lives on one node, with a full copy on each replica",
         list(&names)
     ))
 }

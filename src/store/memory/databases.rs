@@ -23,7 +23,7 @@ impl Keyspace {
     pub fn is_full_for(&self, db: usize) -> bool {
         self.ledger.is_full()
             || db != self.spread().number()
-                && self.outgrown_bytes(self.map_of(db).database_shards().start) > 0
+                && self.outgrown_bytes(self.map_of(db).database_shards().start, 0) > 0
     }
 
     /// Bytes of the database with this slot on a cluster node, without free cells. It takes no
@@ -69,7 +69,7 @@ impl Keyspace {
         let allowance = self.ledger.budget().allowance();
         let fills = |db: &usize| {
             let shard = self.map_of(*db).database_shards().start;
-            self.live_bytes(shard) > 0 && self.outgrown_bytes_after(shard, allowance) > 0
+            self.live_bytes(shard) > 0 && self.outgrown_bytes(shard, allowance) > 0
         };
         (0..DATABASES_MAX).filter(fills).collect()
     }
@@ -86,14 +86,9 @@ impl Keyspace {
         (shared.used.load(Ordering::Relaxed) - shared.reusable.load(Ordering::Relaxed)).max(0)
     }
 
-    /// Bytes by which the database of a shard has outgrown the node; 0 for a hash shard.
-    fn outgrown_bytes(&self, shard: usize) -> i64 {
-        self.outgrown_bytes_after(shard, 0)
-    }
-
-    /// As [`Self::outgrown_bytes`], if the database had `added` more.
+    /// Bytes by which a shard's database outgrows the node with `added` more; 0 for a hash shard.
     #[inline(never)]
-    fn outgrown_bytes_after(&self, shard: usize, added: i64) -> i64 {
+    fn outgrown_bytes(&self, shard: usize, added: i64) -> i64 {
         let database_shards = self.shard_map().hash_shards()..self.shards();
         if !database_shards.contains(&shard) {
             return 0;
@@ -123,12 +118,12 @@ impl Keyspace {
     /// # Errors
     /// The database has no entry that may be evicted.
     pub(crate) fn shrink_database(&self, shard: usize, slices: usize) -> Result<(), OutOfMemory> {
-        if self.outgrown_bytes(shard) == 0 {
+        if self.outgrown_bytes(shard, 0) == 0 {
             return Ok(());
         }
         self.require_compression();
         let sweep = || {
-            self.sweep_for(shard, slices, &|| self.outgrown_bytes(shard), &|other| {
+            self.sweep_for(shard, slices, &|| self.outgrown_bytes(shard, 0), &|other| {
                 Some(self.lock(other))
             })
         };
@@ -137,7 +132,7 @@ impl Keyspace {
         }
         let mut search = VictimSearch::within(self, shard);
         for _ in 0..slices {
-            let bytes = self.outgrown_bytes(shard);
+            let bytes = self.outgrown_bytes(shard, 0);
             if bytes == 0 {
                 break;
             }
@@ -152,7 +147,7 @@ impl Keyspace {
                     break;
                 }
                 let has_swept = self.hurry_sweep() && sweep();
-                return if has_swept || self.outgrown_bytes(shard) == 0 {
+                return if has_swept || self.outgrown_bytes(shard, 0) == 0 {
                     Ok(())
                 } else {
                     Err(OutOfMemory)

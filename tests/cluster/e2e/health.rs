@@ -193,7 +193,7 @@ fn the_status_and_the_advice_name_a_database_that_has_filled_its_node() {
         let reply = client.cmd(&["SET", &format!("page:{number}"), &noise(number, 200_000)]);
         assert!(!reply.is_error(), "{reply}");
     }
-    wait_for_status(&cluster, "Database 0 has filled");
+    wait_for_status(&cluster, "The keys of database 0 have filled");
     wait_for_status(&cluster, "it is safe to stop one node");
 
     let parts = [
@@ -204,7 +204,12 @@ fn the_status_and_the_advice_name_a_database_that_has_filled_its_node() {
     let status = larder(cluster.address(0), &["cluster", "status"]);
     check(&status, 0, "health   ok", &parts);
     let advice = larder(cluster.address(0), &["advise"]);
-    check(&advice, 0, "Database 0 has filled", &parts[..1]);
+    check(
+        &advice,
+        0,
+        "The keys of database 0 have filled",
+        &parts[..1],
+    );
     assert!(!advice.stdout.contains("gain nothing"), "{}", advice.stdout);
 
     client.cmd(&["SELECT", "15"]);

@@ -543,7 +543,7 @@ tests:
       - {series: 'larder_memory_max_bytes{job="larder", instance="a:9121"}', values: '1000x20'}
       - {series: 'up{job="larder", instance="c:9121"}', values: '1x200'}
       - {series: 'larder_node_info{job="larder", instance="c:9121", node="cache-c"}', values: '1x200'}
-      - {series: 'larder_memory_databases_bytes{job="larder", instance="c:9121"}', values: '875x20'}
+      - {series: 'larder_memory_used_bytes{job="larder", instance="c:9121"}', values: '875x20'}
       - {series: 'larder_memory_databases_unevictable_bytes{job="larder", instance="c:9121"}', values: '0x20'}
       - {series: 'larder_memory_max_bytes{job="larder", instance="c:9121"}', values: '1000x20'}
       - {series: 'larder_memory_databases_unevictable_bytes{job="larder", instance="b:9121"}', values: '900x20'}
