@@ -100,6 +100,8 @@ pub(crate) struct FirstCopy<'a> {
     sent_messages: u64,
     sent_bytes: u64,
     sent_keys: u64,
+    /// The node keeps its keys in some slots, and gets only those that have changed.
+    keeps_keys: bool,
     has_joined: bool,
     _turn: OwnedMutexGuard<()>,
 }
@@ -159,6 +161,7 @@ impl<'a> FirstCopy<'a> {
             sent_messages: 0,
             sent_bytes: 0,
             sent_keys: 0,
+            keeps_keys: false,
             has_joined: false,
             _turn: turn,
         };
@@ -225,6 +228,7 @@ impl<'a> FirstCopy<'a> {
         let node = self.node;
         let keyspace = &node.hub().keyspace;
         let mut differences = Differences::find(node, self.to, &self.slots).await?;
+        self.keeps_keys = !differences.known.is_empty();
         self.export
             .skip_slots(|slot| differences.known.contains_key(&slot));
         for slot in differences.unknown.iter() {
@@ -499,6 +503,9 @@ impl<'a> FirstCopy<'a> {
             self.has_joined =
                 streams.join(self.to, attachment, &self.slots, || self.check_current())?;
             if self.has_joined {
+                if self.keeps_keys {
+                    self.node.hub().keyspace.replicate_next_reads();
+                }
                 return Ok(());
             }
             sleep(RETRY).await;

@@ -65,6 +65,7 @@ impl Repair {
     /// Repairs copies that were detached. They have every write, but also keys that this node has
     /// evicted, and either clock may have been set. Returns the slots that may still differ.
     pub(crate) async fn after_restart(mut self) -> Option<SlotSet> {
+        self.node.hub().keyspace.replicate_next_reads();
         let known = self.send_journaled_keys().await?;
         self.wait_for_replica().await?;
 

@@ -12,7 +12,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use crate::entry;
-use crate::memory::arena::CELL_BYTES_MAX;
 
 /// Between two steps, the reads of a hot key change nothing, and so can share a lock.
 const STEP_MS: u64 = 100;
@@ -59,6 +58,17 @@ impl SharedClock {
     #[cold]
     fn advance_to(&self, now_ms: u64) {
         self.wall_ms.fetch_max(now_ms.min(WALL_MS_MAX), Relaxed);
+    }
+
+    /// Begins an era after the present tick, so that it is new to all entries.
+    pub(crate) fn begin_era(&self) {
+        let now = self.tick_at(self.wall_ms.load(Relaxed));
+        self.era_start.fetch_max(now + 1, Relaxed);
+    }
+
+    #[inline(always)]
+    fn tick_at(&self, wall_ms: u64) -> u64 {
+        FIRST_TICK + (wall_ms + self.gain_ms.load(Relaxed)) / TICK_MS
     }
 
     /// Takes whole 1024ths of the limit out of `bytes`, and returns their number.
@@ -111,11 +121,10 @@ impl AccessClock {
         gain_ms > 0
     }
 
-    /// Counts the replicated write of an entry of `bytes`, be it new or not.
+    /// Counts the `bytes` of a replicated write, be its entry new or not.
     #[inline]
     pub(crate) fn count_for_era(&mut self, bytes: usize) {
-        // Otherwise each edit of one large collection would end an era.
-        self.written_bytes += bytes.min(CELL_BYTES_MAX);
+        self.written_bytes += bytes;
         let parts = self.shared.take_parts(&mut self.written_bytes);
         if parts > 0
             && self.shared.era_parts.fetch_add(parts, Relaxed) % PARTS_PER_ERA + parts
@@ -128,12 +137,7 @@ impl AccessClock {
     /// The present tick.
     #[inline(always)]
     pub(crate) fn now(&self) -> u64 {
-        self.tick_at(self.shared.wall_ms.load(Relaxed))
-    }
-
-    #[inline(always)]
-    fn tick_at(&self, wall_ms: u64) -> u64 {
-        FIRST_TICK + (wall_ms + self.shared.gain_ms.load(Relaxed)) / TICK_MS
+        self.shared.tick_at(self.shared.wall_ms.load(Relaxed))
     }
 
     /// The stamp that an entry has after an access.
@@ -175,7 +179,7 @@ impl AccessClock {
         if accessed_ms > wall_ms {
             self.shared.advance_to(now_ms);
         }
-        self.tick_at(accessed_ms) as u32
+        self.shared.tick_at(accessed_ms) as u32
     }
 }
 

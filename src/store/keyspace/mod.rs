@@ -534,6 +534,12 @@ impl Keyspace {
         expired == EXPIRED_PER_SLICE || ActiveExpiry::new(db).expire_own(now_ms, EXPIRED_PER_SLICE)
     }
 
+    /// Lets the replicas learn of the next read of each key. Call it when a replica follows the log
+    /// again with keys that it has kept, because it has missed the reads in between.
+    pub fn replicate_next_reads(&self) {
+        self.clock.begin_era();
+    }
+
     /// Whether a change of the copies moves the level. Ask before the change is published.
     pub(crate) fn follows_copies(&self) -> bool {
         self.evicts() && self.ledger.budget().is_at_level()

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use crate::entry::{self, INLINE_KEY_MAX};
 use crate::key::Key;
 use crate::local_slot::LocalSlot;
-use crate::memory::arena::Handle;
+use crate::memory::arena::{CELL_BYTES_MAX, Handle};
 use crate::observe::change::{Change, Edit, KeyState};
 use crate::transfer::changeset::{Changeset, put_frame};
 use crate::transfer::encode::EntryEncoder;
@@ -73,7 +73,12 @@ impl LogWriter<'_> {
         }
         if let Some(handle) = change.entry {
             let table = &mut *self.encoder.table;
-            table.clock.count_for_era(table.footprint(handle));
+            let bytes = match change.edit {
+                Edit::Whole => table.footprint(handle),
+                // Otherwise each edit of one large collection would end an era.
+                _ => table.footprint(handle).min(CELL_BYTES_MAX),
+            };
+            table.clock.count_for_era(bytes);
             if !is_recorded {
                 self.raise_seal_cost(handle, SealCost::High);
             } else if matches!(change.edit, Edit::Elements | Edit::Unwatched) {
