@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use crate::Hub;
-use crate::memory::grants::Grants;
+use crate::memory::grants::{Grants, PlannedCopies};
 use crate::memory::import_monitor::ImportMonitor;
 use crate::memory::resident::ResidentMemory;
 use larder_base::clock::UnixTime;
@@ -22,6 +22,8 @@ pub struct ProcessState {
     pub(crate) checked_evictions: AtomicU64,
     pub import_monitor: ImportMonitor,
     pub(crate) grants: RwLock<Grants>,
+    /// `None` until the first plan.
+    pub(crate) planned_copies: RwLock<Option<PlannedCopies>>,
     /// Disables background work such as expiry, for tests (DEBUG PAUSE-CRON).
     pub background_paused: AtomicBool,
 }
@@ -37,6 +39,7 @@ impl ProcessState {
             checked_evictions: AtomicU64::new(0),
             import_monitor: Default::default(),
             grants: RwLock::default(),
+            planned_copies: RwLock::default(),
             background_paused: AtomicBool::new(false),
         }
     }

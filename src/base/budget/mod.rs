@@ -24,6 +24,9 @@ pub const SHARE_PERCENT: i64 = 50;
 /// In a cluster, one request may take the limit divided by this. Every node must be able to pass it
 /// on, also a full one with three copies for each key of its own.
 const CLUSTER_REQUEST_DIVISOR: i64 = 4;
+/// A node's own *grant* is at least that of the hash slots that it holds divided by this. That is
+/// half of what it owns with the most replicas, so only a node whose slots come or go has fewer.
+pub const LEAST_GRANT_DIVISOR: i64 = 8;
 /// Free cells count as available up to the limit divided by this. Beyond that, writers defragment.
 const FREE_CELLS_DIVISOR: i64 = 64;
 /// One part in this many of the allocator's slabs may be free. Defragmentation works this many
@@ -97,7 +100,7 @@ pub struct Situation {
     pub own_surplus: i64,
     /// The sum of all positive surpluses.
     pub all_surpluses: i64,
-    /// No node is missing and no slot is moving, so an excess will not go away by itself.
+    /// No node is missing, and no slot or copy is moving, so an excess will not go away by itself.
     pub is_settled: bool,
     /// The policy evicts keys.
     pub evicts: bool,

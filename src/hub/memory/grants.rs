@@ -4,13 +4,19 @@
 //! Only the primary of a slot evicts its keys. So when a node is above its limit, each primary that
 //! has more than its grant there has a debt, which the node reports to it as *pressure*. Thus a
 //! node with many writes displaces its own keys, and not those of its neighbours.
+//!
+//! While its slots come or go, a node may be full of copies and own little more than a database.
+//! Its few keys are then no sample of the cache, and the oldest of them may be in constant use. So
+//! its own keys have a least grant, below which it leaves all eviction to the other primaries.
 
 use std::collections::BTreeMap;
 
 use crate::Hub;
-use larder_base::budget::{Holding, Situation};
+use larder_base::budget::{Holding, LEAST_GRANT_DIVISOR, Situation};
 use larder_cluster::id::NodeId;
 use larder_cluster::routing::RoutingView;
+use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::{SlotTable, TableVersion};
 use larder_store::keyspace::BACKGROUND_LOCK_WAIT;
 
 /// The result of the last division. Sizes are in bytes.
@@ -21,13 +27,41 @@ pub struct Grants {
     own_surplus: i64,
     all_surpluses: i64,
     evictable_bytes: i64,
+    /// The slots of other primaries that have keys here.
+    copied: SlotSet,
     is_settled: bool,
     /// The version of the view, the data and the limit that were divided. An idle node need not do
     /// it again.
     basis: (u64, i64, i64),
 }
 
+/// The slots of which this node should be a replica.
+#[derive(Debug)]
+pub(crate) struct PlannedCopies {
+    /// The slot table from which the plan follows.
+    table: TableVersion,
+    slots: SlotSet,
+}
+
 impl Hub {
+    /// Records the slots of which this node should be a replica by the plan for `table`.
+    pub fn set_planned_copies(&self, table: &SlotTable, slots: &SlotSet) {
+        *self.process.planned_copies.write() = Some(PlannedCopies {
+            table: table.full_version(),
+            slots: slots.clone(),
+        });
+    }
+
+    /// Whether some of the `copied` slots may be about to leave this node. A replica that moves
+    /// arrives at one node before it leaves the other, so a node may have new and surplus copies at
+    /// once.
+    fn may_drop_copies(&self, table: &SlotTable, copied: &SlotSet) -> bool {
+        let planned = self.process.planned_copies.read();
+        planned.as_ref().is_some_and(|planned| {
+            planned.table != table.full_version() || !copied.is_subset(&planned.slots)
+        })
+    }
+
     /// Divides the limit again, and lets the ledger drain a part of its excess.
     pub(super) fn tick_ledger(&self) {
         let ledger = &self.keyspace.ledger;
@@ -56,16 +90,19 @@ impl Hub {
 
             let is_known = self.process.grants.read().basis == basis;
             let divided = if is_known { None } else { self.divide(&view) };
-            let mut grants = self.process.grants.write();
             if let Some(divided) = divided {
-                *grants = Grants { basis, ..divided };
+                *self.process.grants.write() = Grants { basis, ..divided };
                 // The division has set the copies and the stray bytes in the ledger, so the earlier
                 // budget is outdated.
                 budget = ledger.budget();
             }
 
             let table = &view.table;
+            let copied = self.process.grants.read().copied.clone();
+            let may_drop_copies = self.may_drop_copies(table, &copied);
+            let mut grants = self.process.grants.write();
             grants.is_settled = table.is_placed()
+                && !may_drop_copies
                 && !table.awaits_node(self.clock.unix_time())
                 && table.ranges.iter().all(|range| range.owner == range.target);
             situation = Situation {
@@ -115,6 +152,9 @@ impl Hub {
                     continue;
                 };
 
+                if owner != own && bytes > 0 {
+                    grants.copied.insert(slot);
+                }
                 if slot.is_hash_slot() {
                     holding.hash_slots += 1;
                     holding.hash_bytes += bytes;
@@ -130,6 +170,13 @@ impl Hub {
             .ledger
             .set_copies(holdings.iter().map(bytes).sum::<i64>() - bytes(&holdings[own]));
 
+        let held_slots: i64 = holdings.iter().map(|holding| holding.hash_slots).sum();
+        let least_slots = held_slots / LEAST_GRANT_DIVISOR;
+        let has_few_slots = holdings[own].hash_slots < least_slots;
+        if has_few_slots {
+            holdings[own].hash_slots = least_slots;
+        }
+
         grants.surpluses = members
             .iter()
             .map(|member| member.id)
@@ -141,6 +188,13 @@ impl Hub {
             .map(|surplus| surplus.max(&0))
             .sum();
         grants.own_surplus = grants.surpluses.remove(&view.node_id)?;
+
+        // Few slots may have so many keys that they exceed the least grant. And without eviction,
+        // no other primary would make room.
+        let is_spared = keyspace.evicts() && !(has_few_slots && grants.own_surplus > 0);
+        keyspace
+            .ledger
+            .set_granted_slots(if is_spared { least_slots } else { 0 });
         Some(grants)
     }
 
@@ -157,8 +211,10 @@ impl Hub {
             grants.all_surpluses,
         );
         // While the excess may go away by itself, the least pressure stops the primary's growth,
-        // and costs it no key.
-        let is_due = grants.is_settled || grants.evictable_bytes < budget.overdraft();
+        // and costs it no key. But a node that evicts nothing itself needs the room at once.
+        let is_due = grants.is_settled
+            || self.keyspace.ledger.is_below_grant()
+            || grants.evictable_bytes < budget.overdraft();
         (if is_due { debt } else { debt.min(1) }).cast_unsigned()
     }
 

@@ -126,11 +126,7 @@ impl Drop for Claim<'_> {
         let mut state = ownership.state.lock();
         ownership.has_dirty_slots.notify_one();
         if self.slots.iter().any(|slot| state.view.is_local(*slot)) {
-            ownership
-                .hub
-                .cluster
-                .router
-                .serve(&ownership.acquire(&mut state));
+            ownership.serve_acquired(&mut state);
             ownership.publish_copies(&mut state);
             drop(state);
             ownership.hub.cluster.wake_waiting_clients();

@@ -275,6 +275,7 @@ impl SlotOwnership {
         // Commands in the lost slots must end before the new view redirects clients to the next
         // owner.
         self.stop_serving(&lost);
+        self.publish_served_slots();
         // The next owner may lack writes whose replies are still held, so these replies must never
         // be sent.
         if !lost.is_subset(&state.replicated) {
@@ -308,7 +309,7 @@ impl SlotOwnership {
         // its slot.
         self.carry_copies_over(&mut state, &before.table, &lost);
         self.begin_new_databases(&mut state, &before.table);
-        router.serve(&self.acquire(&mut state));
+        self.serve_acquired(&mut state);
         self.end_restore(&mut state);
         self.publish_copies(&mut state);
 
@@ -346,6 +347,19 @@ impl SlotOwnership {
             }
         }
         lost
+    }
+
+    /// Serves the slots that [`Self::acquire`] returns.
+    pub(super) fn serve_acquired(&self, state: &mut OwnershipState) {
+        self.hub.cluster.router.serve(&self.acquire(state));
+        self.publish_served_slots();
+    }
+
+    /// Tells the ledger in how many hash slots this node can evict. The caller must hold the lock
+    /// of the state.
+    fn publish_served_slots(&self) {
+        let served = self.hub.cluster.router.served().hash_part();
+        self.hub.keyspace.ledger.set_served_slots(served.len());
     }
 
     /// Takes over slots whose keys are in place: empty ones, and those of which this node has a
@@ -488,7 +502,7 @@ impl SlotOwnership {
         // Another thread may have taken further slots over since these were read.
         state.unlogged.all = state.unlogged.all.without(slots);
         state.unlogged.continued = state.unlogged.continued.without(slots);
-        self.hub.cluster.router.serve(&self.acquire(&mut state));
+        self.serve_acquired(&mut state);
         self.publish_copies(&mut state);
         drop(state);
         self.hub.cluster.wake_waiting_clients();
@@ -527,7 +541,7 @@ impl SlotOwnership {
         // The end of a claim wakes the purge again.
         let has_more = !state.dirty.is_subset(&claimed);
         if has_own {
-            self.hub.cluster.router.serve(&self.acquire(&mut state));
+            self.serve_acquired(&mut state);
             self.changes.send_replace(());
             drop(state);
             self.hub.cluster.wake_waiting_clients();
@@ -545,6 +559,7 @@ impl SlotOwnership {
         state.paused = state.paused.union(slots);
         self.hub.cluster.router.set_has_paused_slots(true);
         self.stop_serving(slots);
+        self.publish_served_slots();
         // An eviction is a change, too, and the next owner must have all changes.
         self.suspend_eviction(slots, true);
         true
@@ -566,10 +581,10 @@ impl SlotOwnership {
             .cluster
             .router
             .set_has_paused_slots(!state.paused.is_empty());
-        self.hub.cluster.router.serve(&self.acquire(&mut state));
-        self.hub.cluster.wake_waiting_clients();
         // Another thread may pause the slots again as soon as the lock is free.
         self.suspend_eviction(slots, false);
+        self.serve_acquired(&mut state);
+        self.hub.cluster.wake_waiting_clients();
         drop(state);
         self.loss_notifier.notify_resumed(slots);
     }

@@ -221,6 +221,7 @@ impl SlotOwnership {
     /// the outdated copies of others. A node that returns keeps them all until its slots are back,
     /// because the plan changes until then.
     pub fn set_planned_copies(&self, table: &SlotTable, planned: &SlotSet) {
+        self.hub.set_planned_copies(table, planned);
         let mut state = self.state.lock();
         state.copies.planned = planned.clone();
         let NodeProcess { id, incarnation } = self.process;

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64};
 
 use larder_base::budget::{Budget, Situation, UNLIMITED};
 use larder_base::limits::READ_BYTES;
+use larder_base::slot::SLOT_COUNT;
 
 /// Memory usage of the store in bytes. Writers change it, so it has its cache line for itself.
 #[derive(Debug, Default)]
@@ -38,6 +39,10 @@ pub struct Ledger {
     /// Maintenance still evicts this much, but not below `drain_goal`.
     drain: AtomicI64,
     drain_goal: AtomicI64,
+    /// The hash slots in which this node can evict at the moment.
+    served_slots: AtomicI64,
+    /// With fewer of them, its own keys are [below their grant](Self::is_below_grant).
+    granted_slots: AtomicI64,
     /// A snapshot is being loaded. Its excess may go away at its end, so nothing drains it.
     pub(crate) is_loading: AtomicBool,
 }
@@ -46,6 +51,7 @@ impl Ledger {
     pub(crate) fn new(free_cells_min: usize) -> Self {
         Self {
             free_cells_min: free_cells_min as i64,
+            served_slots: AtomicI64::new(SLOT_COUNT as i64),
             ..Self::default()
         }
     }
@@ -138,6 +144,27 @@ impl Ledger {
         self.stray.store(bytes, Relaxed);
     }
 
+    /// Sets the number of hash slots in which this node can evict. Call it before slots leave or
+    /// pause, and after they have arrived.
+    pub fn set_served_slots(&self, slots: usize) {
+        self.served_slots.store(slots as i64, Relaxed);
+    }
+
+    /// Sets the number of served hash slots below which [`Self::is_below_grant`] holds.
+    pub fn set_granted_slots(&self, slots: i64) {
+        self.granted_slots.store(slots, Relaxed);
+    }
+
+    /// Whether this node's own keys are below their least grant. The old keys are then other
+    /// nodes', so it evicts only when its overdraft is used up.
+    ///
+    /// It compares slots and not bytes, because a hand-over takes effect between two ticks of the
+    /// timer, and a few writes could empty a small database by then.
+    #[inline]
+    pub fn is_below_grant(&self) -> bool {
+        self.served_slots.load(Relaxed) < self.granted_slots.load(Relaxed)
+    }
+
     /// Keeps the writes of clients from evicting for the bytes of a load.
     pub(crate) fn lend(&self, bytes: i64) {
         self.level
@@ -189,7 +216,7 @@ impl Ledger {
     /// The bytes that maintenance should free now; 0 or less for none.
     pub(crate) fn due_bytes(&self) -> i64 {
         let budget = self.budget();
-        if self.is_loading.load(Relaxed) {
+        if self.is_loading.load(Relaxed) || self.is_below_grant() {
             return budget.data - budget.data_max();
         }
 

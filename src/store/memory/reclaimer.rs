@@ -161,7 +161,8 @@ impl<'a> Reclaimer<'a> {
     }
 
     /// Reduces the data to `goal` for a taker of `wanted_bytes`, and returns the bytes of the
-    /// victims. `lock` returns `None` for a busy shard.
+    /// victims. A node that is [below its grant](super::ledger::Ledger::is_below_grant) uses its
+    /// overdraft first. `lock` returns `None` for a busy shard.
     pub(crate) fn down_to(
         self,
         goal: i64,
@@ -169,6 +170,12 @@ impl<'a> Reclaimer<'a> {
         lock: impl Fn(usize) -> Option<ShardGuard<'a>>,
     ) -> Result<i64, OutOfMemory> {
         let Self { keyspace, shard } = self;
+        // The primaries of the copies have the older keys, and will evict these under pressure.
+        let goal = if keyspace.ledger.is_below_grant() {
+            goal.max(keyspace.ledger.budget().data_max() - signed(wanted_bytes))
+        } else {
+            goal
+        };
         let excess_bytes = || keyspace.ledger.data_bytes() - goal;
         if excess_bytes() <= 0 {
             return Ok(0);

@@ -9,6 +9,8 @@ use support::invalidated_pages::{check_under_flood, flood, for_numbers, publish_
 use support::server::wait_until;
 use support::server::{SetOnDrop, steady};
 
+use super::gateway::databases::moves::move_database;
+
 const VALUE_BYTES: usize = 4000;
 /// More keys than three nodes hold.
 const WRITTEN_KEYS: usize = 60_000;
@@ -95,6 +97,88 @@ fn full_nodes_keep_their_keys_while_clients_write() {
 #[ignore = "nightly: keeps both cores busy for a minute"]
 fn full_nodes_with_volumes_keep_their_keys_while_clients_write() {
     keep_keys_through_changes(&["--dir", "{dir}"]);
+}
+
+/// The keys of each database that are in constant use.
+const SESSIONS: usize = 200;
+
+fn connect_to_database(cluster: &Cluster, database: usize) -> Client {
+    let mut client = Client::connect((cluster.address(0).ip(), 6380).into()).expect("a connection");
+    client.check(&format!("SELECT {database}"), "OK");
+    client
+}
+
+/// Uses the sessions of a database, and writes values of mixed sizes beside them. They keep the
+/// nodes full unless they are deleted again.
+fn use_database(mut client: Client, deletes: bool, is_over: &AtomicBool) {
+    let values = [100, 1000, 20_000, 20_000, 20_000, 50_000].map(|bytes| "x".repeat(bytes));
+    for round in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+        for (number, value) in values.iter().enumerate() {
+            let reply = client.cmd(&["SET", &format!("result:{round}:{number}"), value]);
+            assert_eq!(reply.to_string(), "OK");
+        }
+        if deletes {
+            for_numbers(&mut client, &format!("DEL result:{round}:#"), values.len());
+        }
+        for_numbers(&mut client, "TOUCH session:#", SESSIONS);
+    }
+}
+
+/// A node whose slots come or go is full of copies, and owns little more than database 1.
+#[test]
+#[ignore = "nightly"]
+fn no_key_in_constant_use_is_evicted_in_restarts_drains_and_moves() {
+    let flags = [
+        "--maxmemory",
+        "64mb",
+        "--compression",
+        "no",
+        "--gateway-port",
+        "6380",
+        "--dir",
+        "{dir}",
+    ];
+    let mut cluster = Cluster::start(3, &flags);
+    cluster.wait_ok();
+    let value = "x".repeat(VALUE_BYTES);
+    cluster.fill((0..WRITTEN_KEYS / 2).map(|number| (format!("key:{number}"), value.clone())));
+
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let _end = SetOnDrop(&is_over);
+        for database in [0, 1] {
+            let mut client = connect_to_database(&cluster, database);
+            for_numbers(&mut client, "INCR session:#", SESSIONS);
+            let is_over = &is_over;
+            scope.spawn(move || use_database(client, database == 1, is_over));
+        }
+        let check = |cluster: &Cluster, change: &str| {
+            cluster.wait_ok();
+            for database in [0, 1] {
+                let mut client = connect_to_database(cluster, database);
+                let found = for_numbers(&mut client, "EXISTS session:#", SESSIONS);
+                let kept = found.iter().filter(|found| **found == 1).count();
+                assert_eq!(kept, SESSIONS, "database {database} after {change}");
+            }
+        };
+
+        // Node 0 has the gateway, so it stays.
+        for round in 1..=10 {
+            let node = 1 + round % 2;
+            move_database(&cluster, 1, node);
+            check(&cluster, &format!("move {round}"));
+
+            assert_eq!(cluster.stop(node), Some(0));
+            cluster.run(node, 3);
+            check(&cluster, &format!("restart {round}"));
+
+            cluster.connect(node).check("CLUSTER DRAIN FORCE", "OK");
+            cluster.wait("the node has left", || cluster.present_count(0) == 2);
+            assert_eq!(cluster.stop(node), Some(0));
+            cluster.run(node, 3);
+            check(&cluster, &format!("drain {round}"));
+        }
+    });
 }
 
 /// The keys reach the last node as changes of its primary, or as a copy.

@@ -91,6 +91,33 @@ fn an_unused_database_takes_no_memory() {
 }
 
 #[test]
+fn only_keys_that_the_policy_keeps_count_as_unevictable() {
+    for (policy, rules, is_kept) in [
+        ("allkeys-lru", "", false),
+        ("allkeys-lru", "job EVICT no", true),
+        ("volatile-lru", "", true),
+        ("noeviction", "", true),
+    ] {
+        let mut node = node_with_rules(policy, rules);
+        write(&mut node, 0, "job", KEYS / 8);
+        write(&mut node, 1, "job", KEYS / 4);
+        let percent = node.hub.keyspace.unevictable_databases_bytes() * 100 / LIMIT_BYTES;
+        let expected = if is_kept { 22..28 } else { 0..1 };
+        assert!(expected.contains(&percent), "{policy} {rules}: {percent}");
+        assert_eq!(node.hub.keyspace.filling_databases(), [0; 0]);
+    }
+}
+
+#[test]
+fn a_full_cache_with_ttls_fills_its_node_and_stays_evictable() {
+    let mut node = node_with_rules("volatile-lru", "page TTL 1000");
+    write(&mut node, 1, "job", 10);
+    assert_eq!(write(&mut node, 2, "page", 2 * KEYS), 0);
+    assert_eq!(node.hub.keyspace.filling_databases(), [2]);
+    assert!(node.hub.keyspace.unevictable_databases_bytes() < LIMIT_BYTES / 50);
+}
+
+#[test]
 fn a_database_uses_the_memory_that_is_free() {
     for policy in ["allkeys-lru", "noeviction"] {
         let mut node = node(policy);
@@ -118,7 +145,7 @@ fn a_database_without_victims_gets_oom_and_leaves_room_for_other_keys() {
         );
         assert_eq!(node.line("DEL job0").integer(), 1);
         assert_eq!(
-            write(&mut node, 0, "page", KEYS / 40) + write(&mut node, 2, "job", KEYS / 40),
+            write(&mut node, 0, "page", KEYS / 40) + write(&mut node, 2, "job", KEYS / 16),
             0,
             "{policy}"
         );
@@ -284,6 +311,51 @@ fn the_primary_with_more_than_its_grant_frees_the_excess() {
         keyspace.maintain(0, node.hub.clock.wall_ms(), true);
         assert_eq!(keyspace.removals().evicted > 0, larger == 0);
         assert_eq!(node.hub.pressure_bytes(id(1)) > 1, larger == 1);
+    }
+}
+
+#[test]
+fn a_node_that_serves_few_slots_leaves_the_eviction_to_the_other_primaries() {
+    let mut node = node("allkeys-lru");
+    let table = replicate_second_node(&node);
+    write(&mut node, 0, &tag_of(&table, 1), KEYS * 3 / 4);
+    let own = tag_of(&table, 0);
+    write(&mut node, 0, &format!("{own}session"), 20);
+    let keyspace = Arc::clone(&node.hub.keyspace);
+    keyspace.set_limit_bytes(keyspace.counted_bytes());
+    node.hub.check_memory();
+
+    // Its other slots leave between two ticks of the timer.
+    keyspace.ledger.set_served_slots(1);
+    assert_eq!(write(&mut node, 0, &format!("{own}job"), KEYS / 16), 0);
+    node.hub.check_memory();
+    keyspace.maintain(0, node.hub.clock.wall_ms(), true);
+    assert_eq!(keyspace.removals().evicted, 0);
+    assert!(node.hub.pressure_bytes(id(1)) > 1);
+
+    // If the other primary frees nothing, the bound on memory comes first.
+    assert_eq!(write(&mut node, 0, &own, KEYS / 2), 0);
+    let budget = keyspace.ledger.budget();
+    assert!(budget.excess() <= budget.overdraft() + budget.allowance());
+}
+
+#[test]
+fn a_node_evicts_nothing_for_copies_that_are_about_to_leave() {
+    let mut node = node("allkeys-lru");
+    let table = replicate_second_node(&node);
+    write(&mut node, 0, &tag_of(&table, 0), KEYS / 2);
+    write(&mut node, 0, &tag_of(&table, 1), KEYS / 4);
+    let keyspace = &node.hub.keyspace;
+    keyspace.set_limit_bytes(keyspace.counted_bytes() * 19 / 20);
+
+    for (planned, evicts) in [
+        (SlotSet::default(), false),
+        (table.owned_slots(id(1)), true),
+    ] {
+        node.hub.set_planned_copies(&table, &planned);
+        node.hub.check_memory();
+        keyspace.maintain(0, node.hub.clock.wall_ms(), true);
+        assert_eq!(keyspace.removals().evicted > 0, evicts);
     }
 }
 
