@@ -51,6 +51,14 @@ impl Frame {
         read_at_depth(from, raw, 0)
     }
 
+    /// Removes the first frame from these bytes; `None` if it is not complete.
+    pub fn take(input: &mut Vec<u8>) -> Option<Frame> {
+        let mut used = Vec::new();
+        let frame = Frame::read(&mut input.as_slice(), &mut used).ok()?;
+        input.drain(..used.len());
+        Some(frame)
+    }
+
     /// The integer; panics on anything else.
     #[track_caller]
     pub fn integer(&self) -> i64 {

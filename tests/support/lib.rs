@@ -35,6 +35,7 @@ pub mod nightly;
 pub mod overview;
 pub mod pages;
 pub mod paths;
+pub mod pipelines;
 pub mod port;
 pub mod program;
 pub mod reply_schema;

@@ -14,6 +14,7 @@ pub mod history;
 mod host_names;
 mod locks;
 mod paths;
+mod pipelines;
 mod probe;
 mod scale;
 mod sick_machines;

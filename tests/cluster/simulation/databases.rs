@@ -186,6 +186,14 @@ impl World {
         }
     }
 
+    /// Asks a random node to take a database.
+    pub fn move_database_anywhere(&mut self, database: usize) {
+        let number = self.rng.below(self.hosts.len() as u64) as usize;
+        if let Some(to) = self.hosts[number].known_as {
+            self.move_database(number, database, to);
+        }
+    }
+
     /// Waits until the cluster is healthy, and checks that the databases have all their
     /// transactions.
     #[track_caller]
@@ -231,10 +239,7 @@ pub fn databases_keep_their_transactions_under_random_faults(seed: u64) {
         if let Some(database) = unused.pop() {
             world.use_database(database);
         }
-        let number = world.rng.below(world.hosts.len() as u64) as usize;
-        if let Some(to) = world.hosts[number].known_as {
-            world.move_database(number, 1, to);
-        }
+        world.move_database_anywhere(1);
         faults.inject(&mut world);
     }
     faults.end(&mut world);

@@ -105,6 +105,8 @@ pub struct Host {
     pub frozen_until_ms: Option<u64>,
     /// Whether all workers stand still, as in slow commands, while the node goes on.
     pub is_busy: bool,
+    /// Number of steps in which its workers have stood still, for any reason.
+    pub suspended_steps: u64,
     /// The process whose keys are in memory or in a valid snapshot.
     holder: Option<NodeProcess>,
     /// Virtual time for which the node has had no lease, in ms.
@@ -217,6 +219,7 @@ impl Host {
             wall_ahead_ms: 0,
             frozen_until_ms: None,
             is_busy: false,
+            suspended_steps: 0,
             holder: None,
             silent_ms: 0,
             freezes_before_silence_ms: freezes::total_ms(),
@@ -271,7 +274,9 @@ impl Host {
         if let Some(server) = process.as_ref().and_then(|process| process.server.as_ref()) {
             let step_began = elapsed - Duration::from_millis(STEP_MS);
             let is_throttled = self.ailments.next_run(self.ip, step_began) > step_began;
-            server.set_suspended(self.is_busy || is_throttled || self.frozen_until_ms.is_some());
+            let is_suspended = self.is_busy || is_throttled || self.frozen_until_ms.is_some();
+            server.set_suspended(is_suspended);
+            self.suspended_steps += u64::from(is_suspended);
         }
         // The clock of a frozen process stands still, so its lease seems to last.
         let is_heard = self.is_leased() && self.frozen_until_ms.is_none();

@@ -89,6 +89,7 @@ use larder::cluster::slot_table::TableVersion;
 use larder::config::Config;
 use libtest_mimic::{Arguments, Failed, Trial};
 use support::compression;
+use support::pipelines::PipelineClient;
 use tracing_subscriber::Layer;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
@@ -102,6 +103,7 @@ use crate::clients::Clients;
 use crate::databases::DatabaseClient;
 use crate::faults::Faults;
 use crate::gateway::ImpatientClient;
+use crate::gateway::connection::Connection;
 use crate::host::{Host, NODE_TIMEOUT_MS, Plan};
 use crate::publishers::Publishers;
 use crate::scripts::{SCRIPTS, Script};
@@ -154,6 +156,7 @@ pub struct World {
     applications: Option<Applications>,
     database_clients: Vec<DatabaseClient>,
     gateway_clients: Vec<ImpatientClient>,
+    pipeline_clients: Vec<PipelineClient<Connection>>,
     steps: u64,
     is_verbose: bool,
     /// Whether clients and publishers are off.
@@ -252,6 +255,7 @@ impl World {
             applications: None,
             database_clients: Vec::new(),
             gateway_clients: Vec::new(),
+            pipeline_clients: Vec::new(),
             steps: 0,
             is_verbose,
             is_quiet: false,
@@ -384,6 +388,11 @@ impl World {
         for client in &mut self.gateway_clients {
             client.act(&self.hosts, self.steps * STEP_MS);
         }
+        let mut pipeline_clients = std::mem::take(&mut self.pipeline_clients);
+        for client in &mut pipeline_clients {
+            client.act(self);
+        }
+        self.pipeline_clients = pipeline_clients;
         if self.steps.is_multiple_of(STEPS_A_COMMAND) && !self.is_quiet {
             self.clients.act(&self.hosts, &self.seen);
             self.publishers.act(&self.hosts);

@@ -171,6 +171,10 @@ pub const SCRIPTS: &[Script] = &[
         4
     ),
     script!(gateway::impatient_clients_never_read_an_old_value, 24),
+    script!(
+        gateway::a_pipeline_that_has_timed_out_undoes_no_later_write,
+        8
+    ),
     script!(isolation::a_total_partition_causes_no_failover, 32),
     script!(isolation::a_frozen_node_keeps_its_keys, 8),
     script!(isolation::old_keys_never_return_after_the_wait, 2),

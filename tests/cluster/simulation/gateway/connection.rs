@@ -115,9 +115,7 @@ impl Connection {
     /// Takes the next reply; `None` if the node has closed the connection instead.
     pub fn poll_reply(&mut self) -> Poll<Option<Frame>> {
         loop {
-            let mut used = Vec::new();
-            if let Ok(reply) = Frame::read(&mut self.input.as_slice(), &mut used) {
-                self.input.drain(..used.len());
+            if let Some(reply) = Frame::take(&mut self.input) {
                 return Poll::Ready(Some(reply));
             }
             match pin!(self.stream.read_buf(&mut self.input))

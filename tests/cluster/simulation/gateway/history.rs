@@ -10,6 +10,7 @@
 //! - G2: a write that was left at a gateway which is declared dead follows no later one (R21).
 //! - G3: no request gets an error.
 //! - G4: the transactions and scripts of [further clients](super::random) run whole or not at all.
+//! - G5: clients with [pipelines](super::pipelines) get the replies of their model.
 
 use std::collections::BTreeSet;
 use std::task::Poll;
@@ -248,6 +249,7 @@ fn check_last_values(scenario: &mut Scenario, clients: &mut [CacheClient]) {
     run_clients(scenario, clients, NODE_TIMEOUT_MS);
     scenario.world.settle(SETTLE_MS);
     scenario.world.check_lists();
+    scenario.world.check_pipeline_clients();
 
     for client in clients {
         let mut reader = scenario.connect(scenario.survivors[0]);
@@ -260,6 +262,7 @@ fn check_last_values(scenario: &mut Scenario, clients: &mut [CacheClient]) {
 pub fn impatient_clients_never_read_an_old_value(seed: u64) {
     let mut scenario = Scenario::new(seed);
     scenario.world.add_impatient_clients();
+    scenario.world.add_pipeline_clients();
     for fault in 0..FAULTS {
         let mut clients = start_clients(&mut scenario, fault);
         if scenario.world.rng.below(2) == 0 {

@@ -10,6 +10,7 @@
 //! - `all_frozen`: all machines stand still together.
 //! - `history`: the history checker for cache clients.
 //! - `keyspace_events`: a subscriber gets the events of all nodes.
+//! - `pipelines`: clients with long pipelines and an exact model of their keys.
 //! - `random`: impatient clients under random faults.
 
 mod all_frozen;
@@ -21,6 +22,7 @@ mod delays;
 mod history;
 mod keyspace_events;
 mod no_lease;
+mod pipelines;
 mod random;
 
 use std::sync::atomic::Ordering;
@@ -40,6 +42,7 @@ pub use delays::*;
 pub use history::*;
 pub use keyspace_events::*;
 pub use no_lease::*;
+pub use pipelines::*;
 pub use random::*;
 
 /// The reply that stands for a connection which the gateway has closed.

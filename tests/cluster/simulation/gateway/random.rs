@@ -176,6 +176,7 @@ pub fn no_write_runs_twice_or_despite_an_error_under_random_faults(seed: u64) {
     let mut world = world.with_hosts(&[true; 4], 1);
     world.settle(FORM_MS);
     world.add_impatient_clients();
+    world.add_pipeline_clients();
     world.wait(FORM_MS, "each client has written", |world| {
         world
             .gateway_clients
@@ -185,6 +186,7 @@ pub fn no_write_runs_twice_or_despite_an_error_under_random_faults(seed: u64) {
     let mut faults = Faults::new(seed);
     let until_ms = world.now_ms() + TROUBLE_MS;
     while world.now_ms() < until_ms {
+        world.move_database_anywhere(1);
         faults.inject(&mut world);
     }
     faults.end(&mut world);
@@ -199,4 +201,5 @@ pub fn no_write_runs_twice_or_despite_an_error_under_random_faults(seed: u64) {
     });
     world.settle(SETTLE_MS);
     world.check_lists();
+    world.check_pipeline_clients();
 }
