@@ -58,7 +58,7 @@ fn kombu_sends_and_receives_messages() {
 #[test]
 #[ignore = "nightly"]
 fn rq_queues_jobs_in_a_database_of_a_cluster() {
-    run_part("rq", "gateway-1", "test_queue.py and enqueue");
+    run_part("rq", "whole", "test_queue.py and enqueue");
 }
 
 #[test]
