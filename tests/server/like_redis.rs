@@ -181,6 +181,7 @@ fn a_setting_that_protects_the_server_is_never_ignored() {
         ("unixsocketgroup", "web", "setgid"),
         ("shutdown-on-sigint", "nosave", "save-on-shutdown"),
         ("daemonize", "yes", "foreground"),
+        ("gateway-default-database", "1", "cluster-spread-database"),
         ("include", "/missing.conf", "cannot read"),
     ] {
         let why = served(&[&format!("--{name}"), text], &[]).expect_err(name);

@@ -72,7 +72,7 @@ fn a_database_is_placed_at_its_first_use_and_moved_by_a_command() {
     let id = cluster.id(0);
     operator.check(
         &format!("CLUSTER MOVE-DATABASE 0 {id}"),
-        "-ERR the database must be an integer from 1 to 15",
+        "-ERR the database must be an integer from 0 to 15, and not 0, which is spread over all nodes",
     );
     operator.check("CLUSTER MOVE-DATABASE 1 x", "-ERR Unknown node x");
 }

@@ -80,8 +80,6 @@ const ALIKE: &[&str] = &[
     "READWRITE",
     "ASKING",
     "SELECT 0",
-    "SELECT 3",
-    "SELECT 99",
     "SELECT x",
     "SWAPDB 0 1",
     "SWAPDB x 1",
@@ -129,6 +127,11 @@ fn replies_match_redis_in_cluster_mode() {
                     "{line} (RESP3: {resp3})\n  ours:  {our}\n  redis: {their}"
                 ));
             }
+        }
+        // Larder adds where the other databases are.
+        for line in ["SELECT 3", "SELECT 99"] {
+            let error = our.line(line).to_string();
+            assert!(error.starts_with(&their.line(line).to_string()), "{error}");
         }
         for line in BUILT_ALIKE {
             let our = outline(&our.line(line));

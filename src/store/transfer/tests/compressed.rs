@@ -159,7 +159,7 @@ impl Source {
     }
 }
 
-/// Runs `with` on the entry of [`SHORT`] in the spread database; `None` if that does not exist.
+/// Runs `with` on the entry of [`SHORT`] in database 0; `None` if that does not exist.
 fn with_short<R>(keyspace: &Keyspace, with: impl FnOnce(&mut Db, Found) -> R) -> Option<R> {
     keyspace.with_key(0, SHORT.as_bytes(), |db, key| {
         db.peek(key).map(|found| with(db, found))

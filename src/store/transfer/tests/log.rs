@@ -155,7 +155,7 @@ fn name_of(incoming: &IncomingSlots) -> Option<DictionaryName> {
     Some(incoming.dictionary.as_ref()?.name)
 }
 
-/// As [`changes_for`], for a replica without a dictionary, in the spread database.
+/// As [`changes_for`], for a replica without a dictionary, in database 0.
 fn changes(changeset: &Arc<Changeset>) -> Vec<(LocalSlot, Vec<u8>)> {
     changes_for(changeset, None, &ShardMap::new(0))
 }

@@ -15,8 +15,8 @@ use support::server::Server;
 
 /// Commands for each family.
 const COMMANDS: usize = 500;
-/// The databases that the generator names, besides 0. Each lives on another node.
-const DATABASES: [&str; 3] = ["1", "2", "15"];
+/// The databases that the generator names. One is spread, and each other one lives on another node.
+const DATABASES: [&str; 4] = ["0", "1", "2", "15"];
 /// Commands with random results or times, and those that differ on a cluster. MOVE may change an
 /// encoding.
 const SKIPPED: &str =
@@ -39,6 +39,7 @@ const CONTENTS: &[&str] = &[
 struct Pair {
     gateway: Client,
     single: Client,
+    spread: &'static str,
     is_in_transaction: bool,
     history: Vec<String>,
 }
@@ -106,7 +107,7 @@ impl Pair {
             if command.len() != 2
                 || !DATABASES
                     .iter()
-                    .any(|number| number.as_bytes() == command[1])
+                    .any(|number| *number != self.spread && number.as_bytes() == command[1])
             {
                 return;
             }
@@ -117,7 +118,7 @@ impl Pair {
 
     fn compare_contents(&mut self) {
         self.line("DISCARD");
-        for database in DATABASES.into_iter().chain(["0"]) {
+        for database in DATABASES {
             self.line(&format!("SELECT {database}"));
             for key in self.line("KEYS *").items() {
                 let Frame::Bulk(key) = key else {
@@ -135,10 +136,20 @@ impl Pair {
 
 #[test]
 fn replies_are_those_of_a_single_server() {
+    compare("0", "1");
+}
+
+#[test]
+fn so_are_those_of_database_0_if_another_one_is_spread() {
+    compare("15", "0");
+}
+
+/// The commands begin in the database `first`.
+fn compare(spread: &'static str, first: &str) {
     use families::{
         BITMAPS, HASHES, HYPERLOGLOGS, LISTS, PLACES, SETS, SORTED_SETS, STREAMS, STRINGS,
     };
-    let cluster = start(&[]);
+    let cluster = start(&["--cluster-spread-database", spread]);
     let server = Server::start(&[]);
     let families = [
         &STRINGS,
@@ -163,11 +174,12 @@ fn replies_are_those_of_a_single_server() {
         let mut pair = Pair {
             gateway,
             single,
+            spread,
             is_in_transaction: false,
             history: vec![family.name.to_owned()],
         };
         pair.line("FLUSHALL");
-        pair.line("SELECT 1");
+        pair.line(&format!("SELECT {first}"));
         let mut generator = CommandGenerator::new(round as u64, family);
         for _ in 0..COMMANDS {
             pair.run_if_supported(&generator.command());

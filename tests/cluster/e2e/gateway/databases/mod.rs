@@ -2,7 +2,8 @@
 //! server.
 
 mod differential;
-pub(super) mod moves;
+pub(crate) mod moves;
+mod spread;
 
 use super::{CROSSSLOT, Cluster, connect, key_of, list, scan_sees_all, start};
 use std::collections::HashSet;
@@ -389,29 +390,5 @@ fn a_reader_waits_for_a_fill_in_its_database() {
         wait_for_blocked(&mut loader, 1);
         loader.check(&format!("SET k {database} LEASE {token}"), "OK");
         reader.expect(&format!(r#"["hit", "{database}", nil]"#));
-    }
-}
-
-#[test]
-#[ignore = "nightly"]
-fn the_default_database_takes_the_place_of_database_0() {
-    let cluster = start(&["--gateway-default-database", "3"]);
-    for number in 0..3 {
-        let mut client = connect(&cluster, number);
-        assert!(client.line("CLIENT INFO").text().contains(" db=3 "));
-        client.check_all(
-            r#"
-            MSETNX a 1 b 2   => 1
-            SELECT 0         => OK
-            COPY a c DB 0    => 1
-            MOVE a 4         => 1
-            SELECT 4         => OK
-            MOVE a 0         => 1
-            RESET            => RESET
-            DBSIZE           => 3
-            SELECT 3         => OK
-            DEL a b c        => 3
-            "#,
-        );
     }
 }
