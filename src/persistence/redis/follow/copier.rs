@@ -365,6 +365,7 @@ impl<T: ImportTarget> Copier<T> {
             commands: vec![command.clone()],
             is_repeatable: false,
         };
+        let for_all_nodes = || for_whole_db(spread.number() as u64);
         // With several sources, a flush or a swap would also hit the keys of the others.
         let may_repeat =
             self.is_only_source && (self.joins_databases() || !is_among(&["swapdb"], args));
@@ -399,9 +400,9 @@ impl<T: ImportTarget> Copier<T> {
             Effect::Databases if may_repeat && is_among(&["flushdb"], args) => {
                 self.queue.extend(self.target_db(db).map(for_whole_db));
             }
-            Effect::Databases if may_repeat => self.queue.push(for_whole_db(0)),
-            Effect::Functions => self.queue.push(for_whole_db(0)),
-            Effect::Message if self.target.is_replica() => self.queue.push(for_whole_db(0)),
+            Effect::Databases if may_repeat => self.queue.push(for_all_nodes()),
+            Effect::Functions => self.queue.push(for_all_nodes()),
+            Effect::Message if self.target.is_replica() => self.queue.push(for_all_nodes()),
             Effect::Message | Effect::None => {}
             Effect::Databases | Effect::Refused => {
                 bail!(
