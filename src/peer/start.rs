@@ -42,6 +42,7 @@ use larder_base::clock::millis;
 use larder_base::format::FormatLevels;
 use larder_base::limits::BOOTSTRAP_MESSAGES_MAX;
 use larder_base::rng::Rng;
+use larder_base::slot::SpreadDatabase;
 use larder_base::sort::ColdSort;
 use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder_cluster::saved_node::SavedNode;
@@ -185,7 +186,7 @@ impl RaftTransport for RpcRaftTransport {
 }
 
 /// The metadata that a node publishes by gossip.
-fn metadata_of(member: &Member) -> NodeMetadata {
+fn metadata_of(member: &Member, spread: SpreadDatabase) -> NodeMetadata {
     NodeMetadata {
         client_ip: member.client_address.host.parse().ok(),
         client_port: member.client_address.port,
@@ -199,6 +200,7 @@ fn metadata_of(member: &Member) -> NodeMetadata {
         lease_ms: member.lease_ms,
         name: member.name.clone(),
         has_dir: member.has_dir,
+        spread,
         levels: member.levels,
         ..Default::default()
     }
@@ -284,7 +286,7 @@ async fn start_tasks(
         Gossip::start(
             gossip_config,
             pool.clone(),
-            metadata_of(&member),
+            metadata_of(&member, hub.keyspace.spread()),
             seeds.clone(),
         )
     };

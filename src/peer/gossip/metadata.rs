@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use larder_base::format::FormatLevels;
 use larder_base::limits::GOSSIP_VALUE_MAX_BYTES;
+use larder_base::slot::SpreadDatabase;
 use larder_cluster::forecast::{KeyCount, NodeMemory};
 use larder_cluster::health::{Bottleneck, TimeoutAdvice};
 use larder_cluster::id::{ClusterId, NodeId};
@@ -36,6 +37,8 @@ pub struct NodeMetadata {
     /// See [`Member::name`](larder_cluster::slot_table::Member::name).
     pub name: String,
     pub has_dir: bool,
+    /// Its `cluster-spread-database`.
+    pub spread: SpreadDatabase,
     pub levels: FormatLevels,
     pub table_generation: u64,
     pub table_version: u64,
@@ -102,6 +105,7 @@ impl NodeMetadata {
             text("lease", self.lease_ms.to_string()),
             text("name", self.name.clone()),
             flag("dir", self.has_dir),
+            text("spread", self.spread.number().to_string()),
             text("levels", self.levels.to_string()),
             text("table", join(&[self.table_generation, self.table_version])),
             text(
@@ -203,6 +207,7 @@ impl NodeMetadata {
             "lease" => self.lease_ms = value.parse().ok()?,
             "name" => self.name = value.to_owned(),
             "dir" => self.has_dir = !value.is_empty(),
+            "spread" => self.spread = SpreadDatabase::new(value.parse().ok()?)?,
             "levels" => self.levels = value.parse().ok()?,
             "table" => [self.table_generation, self.table_version] = split(value)?,
             "cluster" if value.is_empty() => self.cluster = ClusterId(0),
@@ -277,6 +282,7 @@ impl PeerMetadata {
 mod tests {
     use super::{Bottleneck, FormatLevels, MetadataError, NodeMetadata, TimeoutAdvice, decode};
     use larder_base::rng::Rng;
+    use larder_base::slot::SpreadDatabase;
     use larder_cluster::forecast::{KeyCount, NodeMemory};
     use larder_cluster::id::{ClusterId, NodeId};
     use larder_hub::stats::cluster::NodeTotals;
@@ -305,6 +311,7 @@ mod tests {
             lease_ms: 500,
             name: "cache-2:6379".to_owned(),
             has_dir: true,
+            spread: SpreadDatabase::new(15).expect("a database"),
             levels: FormatLevels::of_release(7),
             table_generation: 2,
             table_version: 77,

@@ -10,6 +10,7 @@ use chitchat::{
     ChitchatConfig, ChitchatId, ChitchatMessage, FailureDetectorConfig, spawn_chitchat,
 };
 use larder::base::format::FormatLevels;
+use larder::base::slot::SpreadDatabase;
 use larder::cluster::bootstrap::PersistedState;
 use larder::cluster::forecast::{KeyCount, NodeMemory};
 use larder::cluster::health::{Bottleneck, TimeoutAdvice};
@@ -183,6 +184,7 @@ fn the_metadata_of_a_node_is_frozen() {
         lease_ms: 3,
         name: "first".to_owned(),
         has_dir: true,
+        spread: SpreadDatabase::new(15).expect("a database"),
         levels: FormatLevels::of_release(5),
         table_generation: 6,
         table_version: 7,

@@ -232,6 +232,7 @@ async fn create_cluster(
         counted(voters.len() as u64, "voter")
     );
 
+    let mut last_reason = String::new();
     loop {
         let view = node.gossip().view().borrow().clone();
         let known = |id: &NodeId| view.peers.get(id).map(to_member);
@@ -245,9 +246,12 @@ async fn create_cluster(
         match propose_cluster(node, voters, cluster, new_members).await {
             Ok(()) => return Ok(Vec::new()),
             Err(reason) => {
-                node.local()
-                    .set_status_reason(format!("cannot create the cluster yet: {reason}"));
-                tracing::warn!("cannot create the cluster yet: {reason}");
+                let reason = format!("cannot create the cluster yet: {reason}");
+                if reason != last_reason {
+                    tracing::warn!("{reason}");
+                    node.local().set_status_reason(reason.clone());
+                    last_reason = reason;
+                }
             }
         }
 
@@ -274,6 +278,23 @@ async fn propose_cluster(
     cluster: ClusterId,
     members: Vec<Member>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
+    // The value cannot change later, so it must not depend on which node creates the cluster.
+    let spread = node.hub().keyspace.spread();
+    let view = node.gossip().view().borrow().clone();
+    let is_member = |id| members.iter().any(|member| member.id == id);
+    if let Some(other) = view
+        .alive()
+        .find(|peer| is_member(peer.id) && peer.metadata.spread != spread)
+    {
+        let reason = format!(
+            "cluster-spread-database is {} on this node, but {} on {}; give all nodes the same value",
+            spread.number(),
+            other.metadata.spread.number(),
+            other.metadata.name
+        );
+        return Err(reason.into());
+    }
+
     node.consensus().initialize(voters).await?;
     let replicas = node.hub().config.load().cluster_replicas as u8;
     match node
@@ -282,7 +303,7 @@ async fn propose_cluster(
             cluster,
             members,
             replicas,
-            spread: node.hub().keyspace.spread(),
+            spread,
         })
         .await
     {
