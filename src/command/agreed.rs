@@ -13,8 +13,10 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
+use crate::core::session::Progress;
 use crate::core::session::Proposal;
+use crate::core::wait::Wait;
 use larder_cluster::slot_table::ChangeError;
 use larder_cluster::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
 use larder_hub::cluster::AdminError;
@@ -120,20 +122,22 @@ fn carry_out(
         )));
     }
 
-    if let Some(mut proposal) = cx.session.login.proposal.take() {
+    if let Some(Progress::Proposal(proposal)) = &mut cx.session.progress {
         match proposal.outcome.poll() {
             Some(Ok(())) => return Ok(Some(proposal.entries)),
             // Another change came first, so the next plan starts from its result.
-            Some(Err(AdminError::Rejected(ChangeError::Outdated))) => {}
+            Some(Err(AdminError::Rejected(ChangeError::Outdated))) => cx.session.progress = None,
             Some(Err(error)) => return Err(refusal(kind, error)),
-            None => cx.session.login.proposal = Some(proposal),
+            None => {}
         }
-    } else if cx.session.pending_remote_view() == 0 {
-        // The requests that a gateway has forwarded before this one have run with the old settings
-        // by now.
-        cx.session.login.proposal = propose(cx, kind, plan)?.map(Box::new);
+    } else if cx.session.pending_remote_view() != 0 {
+        // The requests that a gateway has forwarded before this one must run with the old settings.
+        cx.wait_for(Wait::Forwarded);
+        return Ok(None);
+    } else if let Some(proposal) = propose(cx, kind, plan)? {
+        cx.session.progress = Some(Progress::Proposal(Box::new(proposal)));
     }
-    cx.retry = Some(RetryReason::Wait);
+    cx.wait_for(Wait::Proposal);
     Ok(None)
 }
 
@@ -146,13 +150,11 @@ fn propose(
     let is_submitting = cx.hub.cluster.is_submitting(kind);
     // All waiting commands fail together. Otherwise the last one would wait for the timeouts of all
     // others.
-    let without_leader = cx.hub.cluster.submissions_without_leader();
-    if *cx
-        .session
-        .login
-        .submissions_without_leader
-        .get_or_insert(without_leader)
-        != without_leader
+    let submissions_without_leader = cx.hub.cluster.submissions_without_leader();
+    let progress = cx.session.progress.get_or_insert(Progress::BehindProposal {
+        submissions_without_leader,
+    });
+    if matches!(progress, Progress::BehindProposal { submissions_without_leader: before } if *before != submissions_without_leader)
     {
         return Err(refusal(kind, AdminError::NoLeader));
     }
@@ -204,12 +206,10 @@ fn propose(
         // A command at another worker was quicker.
         return Ok(None);
     };
-    cx.session.login.submissions_without_leader = None;
     Ok(Some(Proposal {
         outcome,
         entries: planned,
         command: cx.command.id,
-        is_audited: false,
     }))
 }
 

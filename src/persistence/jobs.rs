@@ -18,6 +18,7 @@ use crate::save::{Recipient, SaveOptions};
 use crate::stop;
 use larder_base::clock::UnixTime;
 use larder_hub::Hub;
+use larder_hub::clients::sleepers::WakeEvent;
 use larder_hub::mailboxes::persistence::{PrimaryLink, Restriction, SavePace};
 use larder_hub::memory::allocator;
 
@@ -215,7 +216,7 @@ impl Jobs {
             is_saving.store(false, Ordering::Release);
             hub.persistence.notify();
             // These are the clients of SAVE, FLUSHALL and SHUTDOWN.
-            hub.cluster.wake_waiting_clients();
+            hub.clients.sleepers.wake(WakeEvent::SaveEnded);
         });
     }
 

@@ -3,7 +3,7 @@
 use std::fs;
 
 use larder::base::rng::Rng;
-use larder::command::core::session::Proposal;
+use larder::command::core::session::{Progress, Proposal};
 use larder::command::families;
 use larder::config::Config;
 use larder::hub::cluster::AdminOutcome;
@@ -320,12 +320,11 @@ fn a_pending_proposal_exempts_only_its_command_and_ends_with_an_error() {
         .id;
     for (line, reply) in [("GET k", "-NOPERM"), ("ACL SETUSER ann invalid", "-ERR")] {
         let outcome = AdminOutcome(tokio::sync::oneshot::channel().1);
-        server.session.login.proposal = Some(Box::new(Proposal {
+        server.session.progress = Some(Progress::Proposal(Box::new(Proposal {
             outcome,
             entries: 1,
             command,
-            is_audited: true,
-        }));
+        })));
         assert!(server.line(line).to_string().starts_with(reply), "{line}");
         assert!(
             server

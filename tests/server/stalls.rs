@@ -1,8 +1,11 @@
 //! A slow command only delays the writes behind it. It neither reorders nor drops them, although
 //! the server has two workers.
 
-use support::server::Server;
-use support::stalls::{SlowCommand, Stage};
+use std::thread;
+
+use support::client::{Client, encode};
+use support::server::{Server, wait_until};
+use support::stalls::{Lead, SlowCommand, Stage, TIMEOUT, UNTIL_RELEASED};
 
 /// Runs `check` on a new server.
 fn on_a_server(check: impl FnOnce(&Stage)) {
@@ -20,7 +23,7 @@ fn on_a_server(check: impl FnOnce(&Stage)) {
 
 fn assert_no_write_is_undone(slow: SlowCommand) {
     on_a_server(|stage| {
-        let faults = stage.undone_writes(slow);
+        let faults = stage.undone_writes(slow, Lead::Nothing);
         assert!(faults.is_empty(), "{}", faults.join("\n"));
     });
 }
@@ -65,4 +68,118 @@ fn a_client_that_leaves_while_a_script_holds_its_key_loses_no_write() {
         stage.assert_leavers_lose_nothing(SlowCommand::ScriptOnTheirSlot);
         stage.assert_leavers_lose_nothing(SlowCommand::ReadingScriptOnTheirSlot);
     });
+}
+
+/// Waits until so many clients wait, for a script of their own or for their turn.
+fn await_blocked(control: &mut Client, clients: usize) {
+    wait_until("the requests wait", || {
+        let info = control.line("INFO clients").text();
+        info.contains(&format!("blocked_clients:{clients}\r\n"))
+    });
+}
+
+/// A client sends `requests`, which set the key "k" once the channel "release" has a subscriber.
+/// It gives up, and deletes the key on another connection. Another client sends `others` just
+/// before.
+fn assert_deletion_stands(requests: &[u8], others: Option<&[u8]>) {
+    let server = Server::start(&["--busy-reply-threshold", "0"]);
+    let mut control = server.connect();
+    let mut other = server.connect();
+    let mut old = server.connect();
+    let id = old.line("CLIENT ID").integer();
+    if let Some(others) = others {
+        other.send_raw(others);
+    }
+    old.send_raw(requests);
+    await_blocked(&mut control, 1 + usize::from(others.is_some()));
+    thread::sleep(TIMEOUT);
+    drop(old);
+
+    let mut new = server.connect();
+    new.send_line("DEL k");
+    // A server that keeps no order gets the time to show that.
+    thread::sleep(TIMEOUT);
+    let mut subscriber = server.connect();
+    subscriber.line("SUBSCRIBE release");
+
+    new.expect("1");
+    wait_until("the old connection has ended", || {
+        let line = format!("CLIENT LIST ID {id}");
+        control.line(&line).text().is_empty()
+    });
+    control.check("EXISTS k", "0");
+}
+
+#[test]
+fn a_write_that_timed_out_behind_the_clients_own_script_undoes_no_later_one() {
+    let script = encode(&["EVAL_RO", UNTIL_RELEASED, "0", "release"]);
+    let requests = [script, encode(&["SET", "k", "old"])].concat();
+    assert_deletion_stands(&requests, None);
+}
+
+/// The script waits in the queue of the script thread if it starts within the first milliseconds of
+/// the other one. Otherwise it waits for the script lock.
+#[test]
+fn a_script_that_timed_out_behind_another_one_undoes_no_later_write() {
+    let other = encode(&["EVAL", UNTIL_RELEASED, "0", "release"]);
+    let script = format!("{UNTIL_RELEASED} redis.call('SET', KEYS[1], 'old')");
+    for _ in 0..4 {
+        assert_deletion_stands(
+            &encode(&["EVAL", &script, "1", "k", "release"]),
+            Some(&other),
+        );
+    }
+}
+
+#[test]
+fn a_client_that_leaves_only_reads_behind_holds_up_no_write() {
+    let server = Server::start(&["--busy-reply-threshold", "0"]);
+    let mut control = server.connect();
+    let mut leaver = server.connect();
+    let script = encode(&["EVAL_RO", UNTIL_RELEASED, "0", "release"]);
+    leaver.send_raw(&[script, encode(&["GET", "k"])].concat());
+    await_blocked(&mut control, 1);
+    leaver.shutdown_write();
+    thread::sleep(TIMEOUT);
+
+    control.check("SET k new", "OK");
+    control.line("SUBSCRIBE release");
+    leaver.expect("nil");
+    leaver.expect(r#""new""#);
+}
+
+#[test]
+fn writes_get_busy_while_the_endless_script_of_a_client_that_has_left_holds_them_up() {
+    let server = Server::start(&["--busy-reply-threshold", "50"]);
+    let mut control = server.connect();
+    let mut leaver = server.connect();
+    let script = encode(&["EVAL", "while true do end", "1", "a"]);
+    leaver.send_raw(&[script, encode(&["SET", "k", "old"])].concat());
+    wait_until("the script is busy", || control.line("PING").is_error());
+    drop(leaver);
+
+    let mut writer = server.connect();
+    wait_until("a write gets BUSY", || {
+        writer.line("SET k new").to_string().starts_with("-BUSY")
+    });
+    control.check("SCRIPT KILL", "OK");
+    wait_until("writes run again", || !writer.line("SET k new").is_error());
+    writer.check("GET k", r#""new""#);
+}
+
+#[test]
+fn commands_that_wait_reply_to_a_client_that_has_closed_its_sending_side() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let server = Server::start(&["--dir", &directory.path().to_string_lossy()]);
+    server.connect().check("DEBUG POPULATE 50000", "OK");
+
+    for (line, reply) in [("SAVE", "OK"), ("PURGE PREFIX key:", "50000")] {
+        let mut client = server.connect();
+        client.send_raw(format!("{line}\r\nINCR behind\r\n").as_bytes());
+        client.shutdown_write();
+        client.expect(reply);
+        assert!(directory.path().join("dump.rdb").exists());
+        client.reply().integer();
+        assert!(client.is_closed_by_server());
+    }
 }

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// The time after which a client gives up its connection.
-const TIMEOUT: Duration = Duration::from_millis(150);
+pub const TIMEOUT: Duration = Duration::from_millis(150);
 /// The length of a slow command that the test cannot end. It covers three attempts of a client.
 const STALL: Duration = Duration::from_millis(600);
 /// The length of the list that is sorted.
@@ -21,7 +21,7 @@ const PROBES: usize = 6;
 /// The request that tells the test that a worker has reached the slow command.
 const ANNOUNCE: [&str; 3] = ["PUBLISH", "begun", "now"];
 /// A script's loop that ends once the channel `ARGV[1]` has a subscriber.
-const UNTIL_RELEASED: &str = "while redis.call('PUBSUB', 'NUMSUB', ARGV[1])[2] == 0 do end";
+pub const UNTIL_RELEASED: &str = "while redis.call('PUBSUB', 'NUMSUB', ARGV[1])[2] == 0 do end";
 
 /// The connections over which a client sends its writes, one after the other. It gives up each
 /// write but the last one.
@@ -51,6 +51,14 @@ pub enum SlowCommand {
     ReadingScriptOnTheirSlot,
 }
 
+/// What a client sends in one pipeline with each write that it gives up, and before it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Lead {
+    Nothing,
+    /// A `GET` of its key.
+    Read,
+}
+
 /// Where a connection of a client leads.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Place {
@@ -78,13 +86,14 @@ pub struct Stage {
 impl Stage {
     /// Clients time out behind the slow command, and overwrite or delete their keys over other
     /// connections. Returns a line for each client that reads an older value afterwards.
-    pub fn undone_writes(&self, slow: SlowCommand) -> Vec<String> {
+    pub fn undone_writes(&self, slow: SlowCommand, lead: Lead) -> Vec<String> {
         let mut writers = Vec::new();
         for route in ROUTES {
             for deletes in [false, true] {
                 writers.push(Writer {
-                    key: format!("{{{}}}:{slow:?}:{}", self.tag, writers.len()),
+                    key: format!("{{{}}}:{slow:?}:{lead:?}:{}", self.tag, writers.len()),
                     route,
+                    lead,
                     deletes,
                     connection: None,
                 });
@@ -120,7 +129,12 @@ impl Stage {
             .iter()
             .filter_map(|writer| writer.fault(&mut reader));
         faults
-            .map(|fault| format!("{slow:?} in database {}: {fault}", self.database))
+            .map(|fault| {
+                format!(
+                    "{slow:?} behind {lead:?} in database {}: {fault}",
+                    self.database
+                )
+            })
             .collect()
     }
 
@@ -286,6 +300,7 @@ impl Stall {
 struct Writer {
     key: String,
     route: &'static [Place],
+    lead: Lead,
     /// Whether its last write is `DEL`. All others set the number of their attempt.
     deletes: bool,
     connection: Option<Client>,
@@ -307,11 +322,17 @@ impl Writer {
         } else {
             pool.take(place)
         };
-        if self.deletes && attempt == self.route.len() - 1 {
-            client.send(&["DEL", &self.key]);
-        } else {
-            client.send(&["SET", &self.key, &attempt.to_string()]);
+        let is_last = attempt == self.route.len() - 1;
+        let mut requests = Vec::new();
+        if self.lead == Lead::Read && !is_last {
+            requests.extend(encode(&["GET", &self.key]));
         }
+        if self.deletes && is_last {
+            requests.extend(encode(&["DEL", &self.key]));
+        } else {
+            requests.extend(encode(&["SET", &self.key, &attempt.to_string()]));
+        }
+        client.send_raw(&requests);
         self.connection = Some(client);
     }
 

@@ -6,6 +6,7 @@ use crate::core::client_line::client_line;
 use crate::core::context::WorkerState;
 use crate::core::keys;
 use crate::core::registry::{self, Command};
+use crate::core::session::Progress;
 use crate::core::session::{Closing, Session};
 use crate::core::spec::flags::NO_AUTH;
 use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeyFlags, UPDATE};
@@ -102,11 +103,7 @@ fn check_restricted(
 ) -> Result<(), Error> {
     let AclRequest { command, args, .. } = request;
     // A command that waits for its own change of agreed settings was checked before that change.
-    let has_proposed = session
-        .login
-        .proposal
-        .as_ref()
-        .is_some_and(|proposal| proposal.command == command.id);
+    let has_proposed = matches!(&session.progress, Some(Progress::Proposal(proposal)) if proposal.command == command.id);
     if command.spec.has(NO_AUTH) || has_proposed {
         return Ok(());
     }

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use crate::acl::check::{DenialContext, record_denial};
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
 use crate::core::session::Session;
+use crate::core::wait::Wait;
 use larder_hub::Hub;
 use larder_hub::clients::flag;
 use larder_hub::security::audit::AuditEvent;
@@ -94,7 +95,7 @@ pub(crate) fn authenticate(cx: &mut Cx<'_>, name: &[u8], password: &[u8]) -> Res
     if cx.now_ms < cx.session.login.next_attempt_ms {
         // A transaction cannot wait.
         if !cx.data.keeps_locks {
-            cx.retry = Some(RetryReason::Wait);
+            cx.wait_for(Wait::Login);
         }
         return Err(Error::WrongPass);
     }

@@ -9,12 +9,13 @@
 use crate::acl::login::{self, authenticate};
 use crate::admin::tracking;
 use crate::cluster::gateway::hold_for_this_node;
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
 use crate::core::session::{Closing, ReplyMode};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ALLOW_BUSY, FAST, Flags, LOADING, NO_AUTH, NOSCRIPT, STALE};
 use crate::core::spec::rules::{GatewayRule, MultiRule, SentinelRule};
 use crate::core::spec::{CommandGroup, Spec};
+use crate::core::wait::Wait;
 use crate::data::keyspace;
 use crate::dispatch::{redact, restrictions};
 use crate::pubsub;
@@ -304,7 +305,7 @@ fn ping(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         // Many applications send PING on each new connection, and an election must not fail them.
         if !cx.data.keeps_locks {
             hold_for_this_node(cx.hub, cx.session)?;
-            cx.retry = Some(RetryReason::Wait);
+            cx.wait_for(Wait::Outage);
         }
         return Err(Error::ClusterDown);
     }

@@ -2,11 +2,12 @@
 //! [`larder_hub::overview`].
 
 use crate::acl::check::denial;
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
 use crate::core::registry::{self, Command};
 use crate::core::spec::flags::{ADMIN, ALLOW_BUSY, LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::core::spec::rules::GatewayRule;
 use crate::core::spec::{CommandGroup, Spec};
+use crate::core::wait::Wait;
 use larder_hub::security::user::User;
 use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::error::Error;
@@ -47,7 +48,7 @@ fn overview(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
             let has_names = cx.session.login.user.as_deref().is_none_or(may_see_names);
             cx.reply.bulk(&overview.json(has_names));
         }
-        None => cx.retry = Some(RetryReason::Wait),
+        None => cx.wait_for(Wait::Overview),
     }
     Ok(())
 }

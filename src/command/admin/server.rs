@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use crate::admin::introspect::help_row;
 use crate::cluster::fewest_replicas;
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
 use crate::core::session::Origin;
+use crate::core::session::Progress;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, FAST, LOADING, NOSCRIPT, READONLY, STALE};
 use crate::core::spec::rules::{GatewayRule, NodeMerge};
 use crate::core::spec::{CommandGroup, Spec, category};
+use crate::core::wait::Wait;
 use crate::dispatch::acks;
 use larder_base::num::parse_i64;
 use larder_base::version::LARDER_VERSION;
@@ -158,11 +160,12 @@ fn redis_copies(cx: &mut Cx<'_>) -> Option<usize> {
     if !feed.is_open() || cx.session.via_gateway() {
         return None;
     }
-    let awaited = &mut cx.session.snapshots.get_or_insert_default().awaited_ticket;
-    Some(
-        feed.is_confirmed(*awaited.get_or_insert_with(|| feed.new_ticket()))
-            .into(),
-    )
+    let ticket = match cx.session.progress {
+        Some(Progress::RedisReplica { ticket }) => ticket,
+        _ => feed.new_ticket(),
+    };
+    cx.session.progress = Some(Progress::RedisReplica { ticket });
+    Some(feed.is_confirmed(ticket).into())
 }
 
 /// Ends an attempt of WAIT. `copies` is `None` if waiting does not help.
@@ -176,12 +179,11 @@ fn reply_or_retry(
     let has_expired = timeout_ms != 0 && waited >= Duration::from_millis(timeout_ms);
     let is_waiting = copies.is_some_and(|copies| (copies as i64) < wanted);
     if is_waiting && !has_expired && !cx.data.keeps_locks {
-        cx.retry = Some(RetryReason::Wait);
+        cx.wait_for(Wait::Replicas);
         return Err(Error::SlotNotServed);
     }
-    if let Some(snapshots) = &mut cx.session.snapshots {
-        snapshots.awaited_ticket = None;
-    }
+    // The next command of a transaction or script must not find this ticket.
+    cx.session.progress = None;
     // After a failover, the writes may be lost, and waiting does not help.
     cx.reply.integer(copies.unwrap_or(0) as i64);
     Ok(())

@@ -1,11 +1,13 @@
 //! SHUTDOWN: requests the shutdown of the server, or aborts it.
 
 use crate::admin::persistence::save::NO_DIR;
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
 use crate::core::session::Closing;
+use crate::core::session::Progress;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, ALLOW_BUSY, LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::core::spec::{CommandGroup, Spec};
+use crate::core::wait::Wait;
 use larder_hub::mailboxes::persistence::Ending;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder_resp::args::Args;
@@ -79,12 +81,7 @@ fn shutdown(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     }
 
-    let awaited = cx
-        .session
-        .snapshots
-        .as_mut()
-        .and_then(|snapshots| snapshots.awaited_shutdown.take());
-    if awaited.is_none() {
+    if cx.session.progress.is_none() {
         request(cx, &options)?;
     }
 
@@ -92,9 +89,8 @@ fn shutdown(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         // The snapshot has failed, or another client has aborted the shutdown.
         None => return Err(Error::err("Errors trying to SHUTDOWN. Check logs.")),
         Some(ShutdownMode::Saving) => {
-            let snapshots = cx.session.snapshots.get_or_insert_default();
-            snapshots.awaited_shutdown = Some(awaited.unwrap_or_default());
-            cx.retry = Some(RetryReason::Wait);
+            cx.session.progress = Some(Progress::Shutdown);
+            cx.wait_for(Wait::Save);
         }
         // As in Redis, a closed connection signals success instead of a reply.
         Some(_) => cx.session.closing = Some(Closing::AfterReply),

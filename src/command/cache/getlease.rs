@@ -8,12 +8,12 @@
 use crate::cache::fill::{TOKEN_DIGITS, fill_lease_of_token, open_fill_lease};
 use crate::cache::refresh::is_refresh_time;
 use crate::core::context::Cx;
-use crate::core::pending_wait::FillWait;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{BLOCKING, FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeySpec, RW, UPDATE};
 use crate::core::spec::rules::{AckRule, TimeoutArg};
 use crate::core::spec::{CommandGroup, Spec};
+use crate::core::wait::pending::FillWait;
 use crate::data::string::{get_string, write_value};
 use crate::dispatch::wait::{self, FillOutcome};
 use larder_base::clock::millis;

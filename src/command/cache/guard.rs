@@ -12,7 +12,7 @@
 use crate::cache::fill::{fill_lease_ms, open_fill_lease};
 use crate::cache::refresh::refreshes_early;
 use crate::core::context::Cx;
-use crate::core::pending_wait::FillWait;
+use crate::core::wait::pending::FillWait;
 use crate::data::string::{require_string, write_value};
 use crate::dispatch::wait::{self, FillOutcome};
 use larder_base::clock::millis;

@@ -10,13 +10,15 @@
 use std::sync::Arc;
 
 use crate::admin::introspect::help_row;
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
 use crate::core::cover::Cover;
+use crate::core::session::Progress;
 use crate::core::session::RunningPurge;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{NO_MULTI, NOSCRIPT, WRITE};
 use crate::core::spec::rules::{AuditRule, GatewayRule};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
+use crate::core::wait::Wait;
 use crate::data::elements::checked_pattern;
 use crate::data::string::set_options::check_tags;
 use crate::dispatch::{acks, route};
@@ -106,10 +108,10 @@ fn purge(
     args: Args<'_>,
     parse: impl FnOnce() -> Result<PurgeTarget, Error>,
 ) -> Result<(), Error> {
-    let is_new = cx.session.purge.is_none();
-    let running = match cx.session.purge.take() {
-        Some(running) => running,
-        None => start(cx, parse)?,
+    let is_new = cx.session.progress.is_none();
+    let running = match cx.session.progress.take() {
+        Some(Progress::Purge(running)) => running,
+        _ => start(cx, parse)?,
     };
     cx.earlier_work_ns = running.purge.work_ns();
     if running.purge.run_slice(cx.hub) == PurgeProgress::Finished {
@@ -118,8 +120,8 @@ fn purge(
     if is_new {
         cx.hub.purges.push(Arc::clone(&running.purge));
     }
-    cx.session.purge = Some(running);
-    cx.retry = Some(RetryReason::Wait);
+    cx.session.progress = Some(Progress::Purge(running));
+    cx.wait_for(Wait::Purge);
     Ok(())
 }
 
@@ -146,7 +148,6 @@ fn start(
         purge: Arc::new(purge),
         table_version,
         began: cx.unix_time(),
-        is_audited: false,
     }))
 }
 

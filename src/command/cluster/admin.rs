@@ -6,8 +6,10 @@ use super::specs::UNSUPPORTED;
 use super::state::unknown_node;
 use super::{is_leased, my_id, require_cluster};
 use crate::admin::introspect;
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
+use crate::core::session::Progress;
 use crate::core::session::Proposal;
+use crate::core::wait::Wait;
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::num::parse_i64;
 use larder_cluster::forecast::Step;
@@ -117,15 +119,14 @@ pub(super) fn submit(
     if cx.data.keeps_locks {
         return Err(Error::err("a cluster cannot change inside a transaction"));
     }
-    let mut proposal = match cx.session.login.proposal.take() {
-        Some(proposal) => proposal,
-        None => {
+    let mut proposal = match cx.session.progress.take() {
+        Some(Progress::Proposal(proposal)) => proposal,
+        _ => {
             let outcome = AdminOutcome(cx.hub.cluster.request(plan(cx)?).map_err(Error::err)?);
             Box::new(Proposal {
                 outcome,
                 entries: 0,
                 command: cx.command.id,
-                is_audited: false,
             })
         }
     };
@@ -135,8 +136,8 @@ pub(super) fn submit(
             cx.reply.ok();
         }
         None => {
-            cx.session.login.proposal = Some(proposal);
-            cx.retry = Some(RetryReason::Wait);
+            cx.session.progress = Some(Progress::Proposal(proposal));
+            cx.wait_for(Wait::Proposal);
         }
     }
     Ok(())

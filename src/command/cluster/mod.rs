@@ -28,8 +28,9 @@ mod topology;
 pub use state::{owned_slot_count, reachable_member_count};
 pub use topology::{fewest_replicas, own_replicas};
 
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
 use crate::core::spec::{CommandGroup, Spec};
+use crate::core::wait::Wait;
 use larder_cluster::id::NodeId;
 use larder_cluster::routing::RoutingView;
 use larder_hub::Hub;
@@ -69,7 +70,7 @@ fn await_lease(cx: &mut Cx<'_>) -> Result<(), Error> {
         && !cx.hub.cluster.router.is_stopped()
         && !cx.data.keeps_locks;
     if must_wait {
-        cx.retry = Some(RetryReason::Wait);
+        cx.wait_for(Wait::Lease);
         return Err(Error::ClusterDown);
     }
     Ok(())

@@ -9,9 +9,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::core::data::Data;
-use crate::core::pending_wait::PendingWait;
 use crate::core::registry::{Command, LastCommand};
 use crate::core::session::Session;
+use crate::core::wait::Wait;
+use crate::core::wait::pending::PendingWait;
 use crate::dispatch::prefetch::Lookahead;
 use larder_base::clock::{Clock, MonoTime, UnixTime};
 use larder_base::rng::Rng;
@@ -333,10 +334,8 @@ impl WorkerState {
 /// Why a request must run again, and so what its connection does in between.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryReason {
-    /// The request waits for something else, such as a paused slot, a lease, a script or a
-    /// snapshot. It runs again when its client is woken, or after
-    /// [`RETRY_INTERVAL`](larder_base::limits::RETRY_INTERVAL).
-    Wait,
+    /// The request waits, and runs again as the [rule](Wait::rule) of this reason says.
+    Wait(Wait),
     /// The reply was only measured. The request runs again at once, after the connection has
     /// reserved this much memory.
     LongReply { needed_bytes: usize },
@@ -370,6 +369,12 @@ pub struct Cx<'a> {
 }
 
 impl Cx<'_> {
+    /// Lets the command wait and run again. It must have changed nothing, and its result is
+    /// ignored.
+    pub(crate) fn wait_for(&mut self, wait: Wait) {
+        self.retry = Some(RetryReason::Wait(wait));
+    }
+
     /// [`Self::now_ms`] with the type of its clock.
     #[inline]
     pub fn unix_time(&self) -> UnixTime {

@@ -5,8 +5,9 @@
 //! - `keys`: finds the keys of a request.
 //! - `options`: reads the options of a request.
 //! - `session`: the state of a connection.
-//! - `subscriptions`, `pending_wait` and `replicated_writes`: parts of that state.
+//! - `subscriptions` and `replicated_writes`: parts of that state.
 //! - `context`: the context of a running command.
+//! - `wait`: the reasons for which a request waits, and the rule for each.
 //! - `data` and `locked_shards`: the keys that it sees, and the locks that it holds.
 //! - `reply_memory`: takes back a reply that finds no memory.
 //! - `hot_keys`: the keys whose reads need no exclusive lock.
@@ -23,10 +24,10 @@ pub mod keys;
 pub mod link;
 pub(crate) mod locked_shards;
 pub mod options;
-pub mod pending_wait;
 pub mod registry;
 pub mod replicated_writes;
 pub mod reply_memory;
 pub mod session;
 pub mod spec;
 pub mod subscriptions;
+pub mod wait;

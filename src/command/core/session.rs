@@ -117,19 +117,31 @@ pub struct ForwardedWrites {
     pub is_awaited: bool,
 }
 
-/// A SHUTDOWN that waits for its snapshot.
-#[derive(Debug, Default)]
-pub struct AwaitedShutdown {
-    /// The audit log has its beginning. The process may end before the command does.
-    pub is_audited: bool,
+/// Work that the next request has begun, and that its next attempt continues.
+pub enum Progress {
+    /// SAVE waits until this number of attempts has ended.
+    Save {
+        attempts: u64,
+    },
+    /// SHUTDOWN waits for its snapshot.
+    Shutdown,
+    /// WAIT waits until a Redis replica has the writes of this ticket.
+    RedisReplica {
+        ticket: u64,
+    },
+    /// A change of the agreed settings waits for that of another command. The number is the node's
+    /// count of submissions without a leader when the wait began.
+    BehindProposal {
+        submissions_without_leader: u64,
+    },
+    Proposal(Box<Proposal>),
+    Purge(Box<RunningPurge>),
+    Listing(Box<KeyListing>),
 }
 
-/// State of a client that saves or receives snapshots.
+/// State of a client that receives snapshots.
 #[derive(Debug, Default)]
 pub struct SnapshotSession {
-    /// SAVE waits until this number of attempts has ended.
-    pub awaited_save: Option<u64>,
-    pub awaited_shutdown: Option<AwaitedShutdown>,
     /// The client can read a snapshot whose length is unknown at its start (REPLCONF CAPA EOF).
     pub reads_end_mark: bool,
     /// The client wants no changes after the snapshot (REPLCONF RDB-ONLY).
@@ -138,8 +150,6 @@ pub struct SnapshotSession {
     pub port: u16,
     /// The latest RDB version that the client reads, if REPLCONF has shown it.
     pub rdb_version: Option<RdbVersion>,
-    /// WAIT waits until a Redis replica has the writes of this ticket.
-    pub awaited_ticket: Option<u64>,
 }
 
 /// A change of the cluster or of its agreed settings, for which a command waits.
@@ -150,8 +160,6 @@ pub struct Proposal {
     pub entries: usize,
     /// ID of the command.
     pub command: usize,
-    /// The audit log has its beginning.
-    pub is_audited: bool,
 }
 
 /// A purge for whose end a command waits.
@@ -161,8 +169,6 @@ pub struct RunningPurge {
     /// Version of the slot table at the start, if the reply must name the covered slots.
     pub table_version: Option<u64>,
     pub began: UnixTime,
-    /// The audit log has its beginning.
-    pub is_audited: bool,
 }
 
 /// A KEYS between two of its slices.
@@ -205,10 +211,6 @@ pub struct Login {
     pub failures: u8,
     /// Unix time before which AUTH waits.
     pub next_attempt_ms: u64,
-    pub proposal: Option<Box<Proposal>>,
-    /// While a command waits for the change of another: the node's submissions without a leader
-    /// when the wait began.
-    pub submissions_without_leader: Option<u64>,
 }
 
 /// Where the requests of a session come from.
@@ -281,9 +283,9 @@ pub struct Session {
     pub watched: Vec<WatchedKey>,
     /// Time since when the next command retries, because its slot is paused.
     pub retrying_since: Option<RunTime>,
-    /// The next command waits for something that Redis does not have, or for which it would wait,
-    /// too. So it and those behind it run even if the client has left by then.
-    pub outlasts_client: bool,
+    pub progress: Option<Progress>,
+    /// The audit log has the beginning of the next command.
+    pub is_audited: bool,
     /// The connection could not reserve the memory that the next request has asked for. So the
     /// request fails if it needs that memory again.
     pub lacks_reply_memory: bool,
@@ -304,12 +306,8 @@ pub struct Session {
     pub caching: CachingState,
     /// Present after the first command on a replicated slot.
     pub replicated_writes: Option<Box<ReplicatedWrites>>,
-    /// Present after SAVE or REPLCONF, and after WAIT for a Redis replica.
+    /// Present after REPLCONF.
     pub snapshots: Option<Box<SnapshotSession>>,
-    /// Present while the next request is a PURGE that has started.
-    pub purge: Option<Box<RunningPurge>>,
-    /// Present while the next request is a KEYS that has started.
-    pub listing: Option<Box<KeyListing>>,
 }
 
 impl Session {
@@ -327,7 +325,8 @@ impl Session {
             transaction: None,
             watched: Vec::new(),
             retrying_since: None,
-            outlasts_client: false,
+            progress: None,
+            is_audited: false,
             lacks_reply_memory: false,
             origin: Origin::Client,
             network: ClientNetwork::Internal,
@@ -341,8 +340,15 @@ impl Session {
             caching: CachingState::default(),
             replicated_writes: None,
             snapshots: None,
-            purge: None,
-            listing: None,
+        }
+    }
+
+    /// A session without rights, which stands in for this one while another thread has it.
+    #[must_use]
+    pub fn placeholder(&self) -> Self {
+        Self {
+            db: self.db,
+            ..Self::new(Arc::clone(&self.client), false)
         }
     }
 
@@ -369,13 +375,14 @@ impl Session {
         }
     }
 
-    /// Forgets the proposal, purge or listing of a request that has failed, so that no later
-    /// request takes its outcome.
-    pub(crate) fn abandon_request(&mut self) {
-        self.login.proposal = None;
-        self.login.submissions_without_leader = None;
-        self.purge = None;
-        self.listing = None;
+    /// Forgets the waits of a request that has ended, so that no later request takes its outcome.
+    #[inline]
+    pub(crate) fn end_request(&mut self) {
+        self.retrying_since = None;
+        self.is_audited = false;
+        if self.progress.is_some() {
+            self.progress = None;
+        }
     }
 
     /// Records that the next command retries. Returns the time since its first attempt.

@@ -19,6 +19,7 @@ use crate::core::data::Data;
 use crate::core::link::REPLY_TOO_LARGE;
 use crate::core::reply_memory::NO_ROOM;
 use crate::core::session::KeyListing;
+use crate::core::session::Progress;
 use crate::data::elements::checked_pattern;
 use larder_base::glob;
 use larder_base::num::parse_i64;
@@ -38,15 +39,15 @@ const UNRESERVED_MAX_BYTES: usize = 2 * SLICE_BYTES;
 pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let cover = Cover::begin(cx);
     let pattern = checked_pattern(&args[1])?;
-    let is_resumed = cx.session.listing.is_some();
-    if let Some(listing) = &cx.session.listing {
+    let is_resumed = cx.session.progress.is_some();
+    if let Some(Progress::Listing(listing)) = &cx.session.progress {
         cx.earlier_work_ns = listing.work_ns;
     }
 
-    let mut listing = match cx.session.listing.take() {
+    let mut listing = match cx.session.progress.take() {
         Some(_) if cx.session.lacks_reply_memory => return Err(NO_ROOM),
-        Some(listing) => listing,
-        None => Box::new(KeyListing {
+        Some(Progress::Listing(listing)) => listing,
+        _ => Box::new(KeyListing {
             client: Arc::clone(&cx.session.client),
             table_version: cover.as_ref().map_or(0, |cover| cover.table_version),
             slots: cover.map(|cover| cover.slots),
@@ -76,7 +77,7 @@ pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         listing.work_ns += ended_ns.saturating_sub(cx.worker.last_end_ns);
         cx.worker.last_end_ns = ended_ns;
 
-        cx.session.listing = Some(listing);
+        cx.session.progress = Some(Progress::Listing(listing));
         // Each wait between two slices has a time limit of its own.
         cx.session.retrying_since = None;
         cx.retry = Some(RetryReason::NextSlice { needed_bytes });

@@ -5,6 +5,7 @@ use std::mem::replace;
 use crate::core::context::Cx;
 use crate::core::keys;
 use crate::core::registry::Command;
+use crate::core::session::Progress;
 use crate::core::spec::rules::AuditRule;
 use crate::dispatch::redact;
 use larder_hub::security::audit::AuditEvent;
@@ -43,25 +44,12 @@ pub(crate) fn record(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_fai
 /// the client leaves before the reply.
 #[cold]
 pub(crate) fn record_beginning(cx: &mut Cx<'_>, args: Args<'_>) {
-    let of_purge = cx.session.purge.as_mut().map(|purge| &mut purge.is_audited);
-    let of_proposal = cx
-        .session
-        .login
-        .proposal
-        .as_mut()
-        .map(|proposal| &mut proposal.is_audited);
-    let of_shutdown = cx
-        .session
-        .snapshots
-        .as_mut()
-        .and_then(|snapshots| snapshots.awaited_shutdown.as_mut())
-        .map(|shutdown| &mut shutdown.is_audited);
+    let has_effect = matches!(
+        cx.session.progress,
+        Some(Progress::Purge(_) | Progress::Proposal(_) | Progress::Shutdown)
+    );
     let command = cx.command;
-    if of_purge
-        .or(of_proposal)
-        .or(of_shutdown)
-        .is_some_and(|is_audited| !replace(is_audited, true))
-    {
+    if has_effect && !replace(&mut cx.session.is_audited, true) {
         write(cx, command, args, Stage::Began);
     }
 }

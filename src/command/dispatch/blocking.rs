@@ -7,9 +7,9 @@
 use crate::acl;
 use crate::acl::check::AclRequest;
 use crate::core::context::WorkerLocal;
-use crate::core::pending_wait::TimeoutReply;
 use crate::core::registry::Command;
 use crate::core::session::{RunMode, Session};
+use crate::core::wait::pending::TimeoutReply;
 use crate::dispatch::run::{AdmittedRequest, CommandOutcome, run};
 use larder_base::slot::Slot;
 use larder_hub::Hub;
@@ -126,7 +126,7 @@ pub fn rerun(worker: &mut WorkerLocal, parked: &mut ParkedCommand) -> CommandOut
     };
     let outcome = run(worker, session, reply, request);
     if !matches!(outcome, CommandOutcome::Retry(_)) {
-        session.retrying_since = None;
+        session.end_request();
     }
     worker.state.pending_wait = None;
     outcome

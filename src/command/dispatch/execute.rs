@@ -15,12 +15,11 @@ use crate::core::session::{Closing, ReplyMode, Session};
 use crate::core::spec::flags::DENYOOM;
 use crate::core::spec::rules::MultiRule;
 use crate::data::growth;
-use crate::dispatch::route::{self, AdmitError, DataScope};
+use crate::dispatch::route::{self, AdmitError};
 use crate::dispatch::run::{AdmittedRequest, run};
 use crate::dispatch::{blocking, checks};
 use crate::{pubsub, transaction};
 use larder_base::limits::READ_BYTES;
-use larder_base::slot::Slot;
 use larder_hub::Hub;
 use larder_hub::clients::PauseKind;
 use larder_resp::args::Args;
@@ -56,7 +55,7 @@ pub fn execute_inline(
     }
     deliver_queued(session, reply, outcome);
     if !matches!(outcome, CommandOutcome::Retry(_)) {
-        session.retrying_since = None;
+        session.end_request();
     }
     if session.caching.has_override {
         end_caching_override(session, *args, outcome);
@@ -137,33 +136,20 @@ pub fn paused_by(worker: &WorkerLocal, session: &Session, args: Args<'_>) -> Opt
     }
 }
 
-/// The keys that a request may change.
-#[derive(Clone, Copy, Debug)]
-pub struct WriteTarget {
-    /// `None` outside a cluster, and unless all are in one slot.
-    pub slot: Option<Slot>,
-}
-
-/// Returns `None` if the request writes nothing, or is only queued.
-pub fn write_target(
+/// Answers a request with an error, in place of [`execute`].
+#[cold]
+pub fn refuse(
     worker: &mut WorkerLocal,
-    session: &Session,
+    session: &mut Session,
+    reply: &mut Reply,
     args: Args<'_>,
-) -> Option<WriteTarget> {
-    let command = registry::table().resolve(args).ok()?;
-    let writes = match session.transaction {
-        None => transaction::is_paused(&worker.hub, command, args),
-        Some(_) => transaction::is_exec_paused(&worker.hub, command, session),
-    };
-    if !writes {
-        return None;
-    }
-
-    let slot = match route::data_scope(worker, session, command, args) {
-        Ok(DataScope::Slot(slot)) if worker.state.is_cluster_member => Some(slot),
-        _ => None,
-    };
-    Some(WriteTarget { slot })
+    error: Error,
+) {
+    let start = begin_suppression(session, reply);
+    let command = registry::table().resolve_name(args).ok();
+    reject(worker, session, reply, command, args, error);
+    end_suppression(session, reply, start);
+    session.end_request();
 }
 
 #[inline(always)]
@@ -191,12 +177,8 @@ fn dispatch(
 
     let slot = match checks::check(worker, session, command, args) {
         Ok(slot) => slot,
-        Err(AdmitError::Retry) => return CommandOutcome::Retry(RetryReason::Wait),
-        Err(AdmitError::Remote(slot)) => {
-            // The database of a KEYS may have moved between two slices. Its owner starts over.
-            session.listing = None;
-            return CommandOutcome::Remote(slot);
-        }
+        Err(AdmitError::Wait(wait)) => return CommandOutcome::Retry(RetryReason::Wait(wait)),
+        Err(AdmitError::Remote(slot)) => return CommandOutcome::Remote(slot),
         Err(AdmitError::Rejected(error)) => {
             reject(worker, session, reply, Some(command), *args, error);
             return CommandOutcome::Done;
@@ -304,7 +286,6 @@ fn reject(
     args: Args<'_>,
     error: Error,
 ) {
-    session.abandon_request();
     growth::release(&worker.hub, &mut worker.state.growth);
     if let Some(command) = command {
         if let Some(row) = worker.state.stats.command(command.id) {

@@ -3,7 +3,6 @@
 //! - `execute`: the entry point.
 //! - `checks`: authentication, memory, busy scripts and other checks before execution.
 //! - `restrictions`: checks while a snapshot is loaded or saved, and on a replica of Redis.
-//! - `joining`: checks before a cluster node knows the present users.
 //! - `missing_database`: checks if the configuration asks for more databases than the server has.
 //! - `route`: slot ownership and leases.
 //! - `run`: runs a command that has passed the checks.
@@ -11,6 +10,7 @@
 //! - `acks`: writes and replies that wait for replicas, and writes that lack them.
 //! - `wait`: how a command blocks its client.
 //! - `blocking`: runs the commands of blocked clients again.
+//! - `write_targets`: the slots that a request may change.
 //! - `invalidation`: messages of client-side caching.
 //! - `prefetch`: loads the keys of pipelined requests into the CPU cache.
 //! - `audit`: writes administrative commands to the audit log.
@@ -22,7 +22,6 @@ pub mod blocking;
 pub(crate) mod checks;
 pub mod execute;
 pub(crate) mod invalidation;
-mod joining;
 pub(crate) mod locks;
 pub(crate) mod missing_database;
 pub mod prefetch;
@@ -31,3 +30,4 @@ pub(crate) mod restrictions;
 pub mod route;
 pub mod run;
 pub mod wait;
+pub mod write_targets;

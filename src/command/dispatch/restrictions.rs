@@ -10,7 +10,8 @@ use crate::core::session::Session;
 use crate::core::spec::Spec;
 use crate::core::spec::flags::{READONLY, WRITE};
 use crate::core::spec::rules::MultiRule;
-use crate::dispatch::route::{AdmitError, keep_request};
+use crate::core::wait::Wait;
+use crate::dispatch::route::AdmitError;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::Restriction;
 use larder_resp::args::Args;
@@ -67,8 +68,7 @@ pub(crate) fn check(
         return Ok(());
     }
     if session.note_retry(worker.hub.run_time()) < WRITE_DELAY_MAX {
-        keep_request(session);
-        Err(AdmitError::Retry)
+        Err(AdmitError::Wait(Wait::SnapshotLag))
     } else {
         Ok(())
     }

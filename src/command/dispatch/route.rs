@@ -12,10 +12,11 @@ use crate::core::context::{WorkerLocal, WorkerState};
 use crate::core::keys;
 use crate::core::link::Refusal;
 use crate::core::registry::Command;
-use crate::core::session::{RunMode, Session};
+use crate::core::session::Session;
 use crate::core::spec::flags::{BLOCKING, MAY_REPLICATE, PUBSUB, READONLY, WRITE};
 use crate::core::spec::rules::{GatewayRule, MultiRule};
 use crate::core::spec::{CommandGroup, Spec};
+use crate::core::wait::Wait;
 use larder_base::limits::MIGRATION_PAUSE_MAX;
 use larder_base::slot::{Slot, slot_of};
 use larder_cluster::routing::SlotLocation;
@@ -30,8 +31,8 @@ use larder_resp::reply::Reply;
 #[derive(Debug)]
 pub enum AdmitError {
     Rejected(Error),
-    /// The command must wait, for example for a paused slot or a lease, and is then retried.
-    Retry,
+    /// The command must wait, and then runs again.
+    Wait(Wait),
     /// The gateway must run the command on other nodes: on the owner of a slot, if all its keys
     /// share one.
     Remote(Option<Slot>),
@@ -115,21 +116,13 @@ fn await_lease(worker: &WorkerLocal, session: &mut Session, slot: Option<Slot>) 
         record_refusal(session, slot);
         return Error::ClusterDown.into();
     }
-    keep_request(session);
-    AdmitError::Retry
+    AdmitError::Wait(Wait::Lease)
 }
 
 /// Whether a request that cannot run now is refused, so that its gateway holds it and may find
 /// another owner. A link that watches keys waits here, because only its session can check them.
 pub(crate) fn waits_at_gateway(session: &Session) -> bool {
     session.link().is_some() && session.watched.is_empty()
-}
-
-/// Lets a command that must retry run even if its client leaves. That includes a read, because
-/// writes may wait behind it. The exception is a blocked command such as BLPOP, which would pop an
-/// element that nobody receives.
-pub(crate) fn keep_request(session: &mut Session) {
-    session.outlasts_client = session.queue_ticket.is_none() && session.run_mode == RunMode::Direct;
 }
 
 /// Whether a command, or the transaction that it executes, has a command of some kind. A command
@@ -317,7 +310,7 @@ pub(crate) fn retry_or_reject(hub: &Hub, session: &mut Session) -> AdmitError {
         increment(&counters.commands_paused);
     }
     if session.note_retry(hub.run_time()) < MIGRATION_PAUSE_MAX {
-        return AdmitError::Retry;
+        return AdmitError::Wait(Wait::Slot);
     }
     AdmitError::Rejected(Error::SlotNotServed)
 }

@@ -15,6 +15,7 @@ use crate::data::growth;
 use crate::dispatch::{audit, invalidation, locks, route, wait};
 use larder_base::slot::Slot;
 use larder_config::Config;
+use larder_hub::clients::sleepers::WakeEvent;
 use larder_hub::clients::{OutputBufferLimit, flag};
 use larder_hub::mailboxes::persistence::Restriction;
 use larder_hub::stats::workers::WorkerStats;
@@ -152,7 +153,6 @@ pub fn run(
     }
 
     if let Err(error) = &result {
-        cx.session.abandon_request();
         route::write_error(cx.hub, cx.session, cx.reply, error);
     }
     finish(&mut cx, command, args, started_ns, result.is_err());
@@ -167,7 +167,7 @@ pub fn run(
 #[cold]
 fn wake_waiters(cx: &mut Cx<'_>) {
     let released = cx.worker.released_shards.take().unwrap_or_default();
-    cx.hub.cluster.wake_waiting_clients();
+    cx.hub.clients.sleepers.wake(WakeEvent::ScriptEnded);
     for waiter in &cx.hub.clients.blocked.waiters_on_shards(released) {
         waiter.request_retry();
     }

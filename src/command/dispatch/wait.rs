@@ -9,13 +9,14 @@
 
 use std::sync::Arc;
 
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
 use crate::core::keys;
 use crate::core::link::PROVISIONAL;
-use crate::core::pending_wait::{FillWait, PendingWait, TimeoutReply};
 use crate::core::registry::Command;
 use crate::core::session::RunMode;
 use crate::core::spec::rules::TimeoutArg;
+use crate::core::wait::Wait;
+use crate::core::wait::pending::{FillWait, PendingWait, TimeoutReply};
 use larder_base::num::long_double::{self, ParsedDecimal};
 use larder_hub::clients::blocked::{WaitKind, Waiter};
 use larder_resp::args::{Args, OwnedArgs};
@@ -68,7 +69,7 @@ pub(crate) fn block_client(cx: &mut Cx<'_>, wait: WaitRequest<'_>) -> Result<(),
         return Ok(());
     }
     if cx.session.pending_remote_view() != 0 {
-        cx.retry = Some(RetryReason::Wait);
+        cx.wait_for(Wait::Forwarded);
         return Err(Error::SlotNotServed);
     }
 

@@ -4,12 +4,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{Flags, LOADING, NOSCRIPT, PUBSUB, STALE};
 use crate::core::spec::key_spec::{KeySpec, NOT_KEY};
 use crate::core::spec::rules::{ChannelArgs, GatewayRule, SentinelRule};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
+use crate::core::wait::Wait;
 use crate::data::elements::checked_pattern;
 use crate::dispatch::locks;
 use crate::pubsub::{DEPARTED, deliver_queued, push_reply};
@@ -172,7 +173,7 @@ fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Resu
             .any(|name| pubsub.may_match_events(kind, name))
         && !pubsub.event_demand.request(cx.hub.clock.mono_time())
     {
-        cx.retry = Some(RetryReason::Wait);
+        cx.wait_for(Wait::KeyspaceEvents);
         return Ok(());
     }
 

@@ -12,11 +12,12 @@ use tracing::{debug, info, warn};
 use crate::acl;
 use crate::acl::check::{AclRequest, DenialContext};
 use crate::cache::rule_effects;
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
 use crate::core::keys;
 use crate::core::registry::{self, Command};
 use crate::core::session::Closing;
 use crate::core::spec::flags::{DENYOOM, MAY_REPLICATE, NOSCRIPT, READONLY, WRITE};
+use crate::core::wait::Wait;
 use crate::dispatch::acks::{self, PlannedCommand};
 use crate::dispatch::restrictions;
 use crate::dispatch::route;
@@ -377,7 +378,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
             {
                 return Ok(Some(error));
             }
-            self.cx.retry = Some(RetryReason::Wait);
+            self.cx.wait_for(Wait::Slot);
             return Err(run_control::ScriptStopReason::Restart);
         }
         Ok(None)

@@ -35,8 +35,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
 use crate::core::session::RunMode;
+use crate::core::wait::Wait;
 use crate::dispatch::{locks, run};
 use larder_base::clock::{MonoTime, RunTime};
 use larder_base::slot::Slot;
@@ -359,10 +360,10 @@ impl<'a> ScriptRun<'a> {
 
 /// Marks a script that has changed nothing for a new start on the thread for long scripts.
 fn restart_on_script_thread(cx: &mut Cx<'_>) -> ScriptStopReason {
-    // The request is retried instead while the gateway owes the client earlier replies, or the
-    // thread's queue is full.
-    if cx.session.pending_remote_view() != 0 || !cx.hub.scripting.running.has_room_to_offload() {
-        cx.retry = Some(RetryReason::Wait);
+    if cx.session.pending_remote_view() != 0 {
+        cx.wait_for(Wait::Forwarded);
+    } else if !cx.hub.scripting.running.has_room_to_offload() {
+        cx.wait_for(Wait::ScriptThread);
     } else {
         cx.must_offload = true;
     }
@@ -379,7 +380,7 @@ pub(crate) fn kill(cx: &mut Cx<'_>, kind: ScriptKind) -> Result<(), Error> {
     // A script is not registered between its stop on a worker and its start on the thread for long
     // scripts.
     if outcome == Err(Error::NotBusy) && running.has_offloaded() && !cx.data.keeps_locks {
-        cx.retry = Some(RetryReason::Wait);
+        cx.wait_for(Wait::ScriptThread);
     }
     outcome?;
     cx.reply.ok();

@@ -36,7 +36,7 @@ use crate::link::Caller;
 use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 use crate::pipeline::fills::FillPoll;
 use crate::plan::{
-    GatewayPlan, MergeRule, PlannedPart, RemoteBlockingCommand, plan, record_reads,
+    GatewayPlan, MergeRule, OwnWrites, PlannedPart, RemoteBlockingCommand, plan, record_reads,
     remember_scripts,
 };
 use crate::pool::Watcher;
@@ -288,6 +288,7 @@ impl Pipeline {
         let is_suppressed = context.session.reply_mode != ReplyMode::On;
         let mark = reply.mark();
         let before = self.pending.len();
+        let own_writes = OwnWrites::of(&context.worker.hub, context.session, args);
         self.caches_keys = record_reads(&context.worker.hub, context.session, args);
         if plan.is_script() {
             remember_scripts(context.worker, context.session, args);
@@ -312,6 +313,10 @@ impl Pipeline {
             if context.session.reply_mode == ReplyMode::Skip {
                 context.session.reply_mode = ReplyMode::On;
             }
+        }
+
+        if let Some(own_writes) = own_writes {
+            own_writes.invalidate(&context.worker.hub, context.session, reply);
         }
         true
     }

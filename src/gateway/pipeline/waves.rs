@@ -6,6 +6,7 @@ use crate::context::GatewayContext;
 use crate::pending::{PendingRequest, RequestKind, RequestPart};
 use crate::plan::{SplitTransaction, has_part_run};
 use larder_command::transaction;
+use larder_hub::clients::sleepers::WakeEvent;
 use larder_hub::cluster::counters::increment;
 use larder_hub::cluster::stalls::LeaseState;
 use larder_resp::reply::{Proto, Reply};
@@ -65,11 +66,8 @@ impl Pipeline {
         {
             let lease = context.worker.lease_state(context.session);
             if lease == LeaseState::Awaited {
-                context
-                    .worker
-                    .hub
-                    .cluster
-                    .wake_when_resumed(&context.session.client);
+                let sleepers = &context.worker.hub.clients.sleepers;
+                sleepers.add(WakeEvent::SlotsChanged, &context.session.client);
                 return true;
             }
 

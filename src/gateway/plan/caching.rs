@@ -1,30 +1,76 @@
-//! Client-side caching through the gateway: records the keys that a client reads on other nodes.
+//! Client-side caching through the gateway: the keys that a client reads and writes on other nodes.
 //!
-//! This node records them before it forwards the request, and the other node tracks them, too. Its
-//! invalidations arrive on another connection than the reply, but the gateway delivers them behind
-//! all pending replies.
+//! This node records the reads before it forwards the request, and the other node tracks them, too.
+//! Its invalidations arrive on another connection than the reply, and the gateway delivers them
+//! behind all pending replies. That is too late for a client's own write, so the gateway puts an
+//! invalidation of its own behind the reply to that.
+
+use std::sync::Arc;
 
 use larder_command::core::keys;
 use larder_command::core::registry::{self, Command};
 use larder_command::core::session::Session;
-use larder_command::core::spec::flags::READONLY;
+use larder_command::core::spec::CommandGroup;
+use larder_command::core::spec::flags::{READONLY, WRITE};
+use larder_command::core::spec::key_spec::RO;
 use larder_command::core::spec::rules::MultiRule;
 use larder_hub::Hub;
+use larder_hub::clients::flag;
 use larder_resp::args::Args;
+use larder_resp::reply::Reply;
 
-/// Records the keys that a forwarded request reads, if its client tracks keys. For EXEC, these are
-/// the keys of the queued commands. A script counts as a read of all its keys. Returns whether
-/// there are any.
+/// The keys in a client's cache that its own request may change.
+#[derive(Default)]
+pub(crate) struct OwnWrites {
+    keys: Vec<Arc<[u8]>>,
+    /// The request changes keys that it does not name, as FLUSHDB does.
+    concerns_all: bool,
+}
+
+impl OwnWrites {
+    /// Returns `None` if the client wants no invalidations of its own changes. Call it before
+    /// [`record_reads`], for which the keys of a script count as cached.
+    pub(crate) fn of(hub: &Hub, session: &Session, args: Args<'_>) -> Option<Self> {
+        let client = &session.client;
+        if !client.has(flag::TRACKING) || client.has(flag::TRACKING_NOLOOP) {
+            return None;
+        }
+
+        let mut writes = Self::default();
+        for_each_command(session, args, |command, args| {
+            let spec = command.spec;
+            writes.concerns_all |=
+                spec.has(WRITE) && !spec.has_keys() && spec.group != CommandGroup::Scripting;
+            // A request with malformed keys writes none.
+            let _ = keys::for_each_key(spec, args, |at, flags| {
+                let key = hub.keyspace.map_of(session.db).key(&args[at]);
+                if !spec.has(READONLY)
+                    && flags & RO == 0
+                    && hub.tracking.may_have_cached(client, &key)
+                {
+                    writes.keys.push(key.bytes.into());
+                }
+            });
+        });
+        Some(writes)
+    }
+
+    /// Appends the invalidations to the output that follows the request's reply.
+    pub(crate) fn invalidate(&self, hub: &Hub, session: &Session, reply: &mut Reply) {
+        let keys = (!self.concerns_all).then_some(self.keys.as_slice());
+        hub.invalidate_for_client(&session.client, keys, reply);
+    }
+}
+
+/// Records the keys that a forwarded request reads, if its client tracks keys. A script counts as a
+/// read of all its keys. Returns whether there are any.
 pub(crate) fn record_reads(hub: &Hub, session: &Session, args: Args<'_>) -> bool {
     if !session.caching.on || !session.caching.applies() {
         return false;
     }
-    let Ok(command) = registry::table().resolve(args) else {
-        return false;
-    };
 
     let mut has_reads = false;
-    let mut record = |command: &Command, args: Args<'_>| {
+    for_each_command(session, args, |command, args| {
         if !command.spec.has(READONLY) && command.spec.script.is_none() {
             return;
         }
@@ -36,15 +82,21 @@ pub(crate) fn record_reads(hub: &Hub, session: &Session, args: Args<'_>) -> bool
             );
             has_reads = true;
         });
-    };
+    });
+    has_reads
+}
 
+/// Visits the command of a request. For EXEC, it visits the queued commands.
+fn for_each_command(session: &Session, args: Args<'_>, mut visit: impl FnMut(&Command, Args<'_>)) {
+    let Ok(command) = registry::table().resolve(args) else {
+        return;
+    };
     match &session.transaction {
         Some(transaction) if command.spec.multi == MultiRule::Exec => {
             for (command, args) in &transaction.queue {
-                record(command, args.as_args());
+                visit(command, args.as_args());
             }
         }
-        _ => record(command, args),
+        _ => visit(command, args),
     }
-    has_reads
 }

@@ -23,7 +23,7 @@ use std::collections::HashMap;
 
 pub use self::blocking::RemoteBlockingCommand;
 pub(crate) use self::blocking::{CLIENT_ID_REQUEST, unblock_request};
-pub(crate) use self::caching::record_reads;
+pub(crate) use self::caching::{OwnWrites, record_reads};
 pub(crate) use self::coverage::Coverage;
 pub(crate) use self::merge::{MergeRule, read_bulk, read_integer};
 pub(crate) use self::scripts::remember_scripts;

@@ -14,6 +14,7 @@
 //! - `lent_values`: values and messages that clients share
 //! - [`outbox`]: frames queued for one client
 //! - [`encoded_message`]: a message for many clients
+//! - [`sleepers`]: clients that wait for an event on this node
 //! - [`wake_queue`]: wakes many clients in small steps
 //! - [`write_order`]: the order of writes after a stall
 
@@ -23,6 +24,7 @@ mod lent_values;
 pub(crate) mod memory;
 pub(crate) mod outbox;
 mod registry;
+pub mod sleepers;
 pub(crate) mod wake_queue;
 pub mod write_order;
 

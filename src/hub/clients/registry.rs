@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 
 use crate::clients::blocked::BlockedClients;
 use crate::clients::memory::ClientMemory;
+use crate::clients::sleepers::Sleepers;
 use crate::clients::{Client, NewClient, OutputBufferLimit, flag, signal};
 use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
@@ -41,6 +42,7 @@ pub struct Clients {
     /// Clients that wait in blocking commands.
     pub blocked: BlockedClients,
     blocked_count: AtomicUsize,
+    pub sleepers: Sleepers,
     pub memory: ClientMemory,
     /// Notified when a client disconnects.
     client_left: Notify,
@@ -66,6 +68,7 @@ impl Clients {
             is_paused_for_shutdown: AtomicBool::new(false),
             blocked: BlockedClients::default(),
             blocked_count: AtomicUsize::new(0),
+            sleepers: Sleepers::default(),
             memory: ClientMemory::default(),
             client_left: Notify::new(),
         }

@@ -25,6 +25,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::Hub;
+use crate::clients::sleepers::WakeEvent;
 use larder_base::lock::Mutex;
 use larder_base::slot::Slot;
 use larder_cluster::slot_set::SlotSet;
@@ -106,13 +107,10 @@ impl WriteOrder {
         self.state.lock().has_finished(ticket.round)
     }
 
-    /// Whether a write may run. Without a `slot`, it may concern any.
+    /// Whether a write that has [passed its round](Self::has_passed_round) may run. Without a
+    /// `slot`, it may concern any.
     pub fn may_run(&self, ticket: &mut Ticket, slot: Option<Slot>) -> bool {
         let state = self.state.lock();
-        if !state.has_finished(ticket.round) {
-            return false;
-        }
-
         let first_later = *ticket.first_later.get_or_insert(state.next_number);
         let earlier = state.overdue.range(..first_later);
         !earlier
@@ -151,7 +149,7 @@ impl Hub {
             state.has_finished(earlier + 1)
         });
         if is_last {
-            self.cluster.wake_waiting_clients();
+            self.clients.sleepers.wake(WakeEvent::TurnCame);
         }
     }
 }
@@ -188,7 +186,7 @@ impl Drop for Overdue {
     fn drop(&mut self) {
         let order = &self.hub.write_order;
         if let Some(Some(_)) = order.change(|state| state.overdue.remove(&self.number)) {
-            self.hub.cluster.wake_waiting_clients();
+            self.hub.clients.sleepers.wake(WakeEvent::TurnCame);
         }
     }
 }

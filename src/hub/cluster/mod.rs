@@ -22,7 +22,7 @@ pub mod sentinel;
 pub mod settings;
 pub mod stalls;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -30,7 +30,6 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use crate::clients::{Client, signal};
 use crate::cluster::counters::{ClusterCounters, GatewayCounters};
 use crate::cluster::fencing::Fences;
 use crate::cluster::links::GatewayLinks;
@@ -278,8 +277,6 @@ pub struct ClusterHandle {
     pause_times: Mutex<Histogram>,
     status: RwLock<Arc<NodeStatus>>,
     copy_progress: Mutex<CopyProgress>,
-    /// Clients whose command waits for a paused slot or for a submission, by id.
-    clients_awaiting_slots: Mutex<HashMap<u64, Arc<Client>>>,
     /// Unused databases for which commands wait.
     requested_placements: Mutex<SlotSet>,
     placement_requested: Notify,
@@ -305,7 +302,6 @@ impl ClusterHandle {
             pause_times: Mutex::default(),
             status: RwLock::default(),
             copy_progress: Mutex::default(),
-            clients_awaiting_slots: Mutex::default(),
             requested_placements: Mutex::default(),
             placement_requested: Notify::new(),
             submissions: Mutex::default(),
@@ -359,26 +355,6 @@ impl ClusterHandle {
         let mut times = Distribution::default();
         self.pause_times.lock().add_to(&mut times);
         times
-    }
-
-    /// Registers a client that waits for a paused slot. The client also retries after a while, in
-    /// case a wake is missed.
-    pub fn wake_when_resumed(&self, client: &Arc<Client>) {
-        self.clients_awaiting_slots
-            .lock()
-            .insert(client.id, Arc::clone(client));
-    }
-
-    /// Forgets a client that has disconnected, and may have waited for a paused slot.
-    pub fn forget_waiting_client(&self, client: &Client) {
-        self.clients_awaiting_slots.lock().remove(&client.id);
-    }
-
-    /// Wakes all clients that wait for a paused slot, a lease, a submission or their turn to write.
-    pub fn wake_waiting_clients(&self) {
-        for (_, client) in std::mem::take(&mut *self.clients_awaiting_slots.lock()) {
-            client.signal(signal::RESUME);
-        }
     }
 
     /// Asks the node's tasks to place the database with this slot, if it is unused. The attempt may

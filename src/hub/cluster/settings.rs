@@ -51,13 +51,11 @@ impl ClusterHandle {
         Ok(Some(AdminOutcome(outcome)))
     }
 
-    /// Records the end of a submission, and wakes the commands that wait for it.
+    /// Records the end of a submission.
     pub fn end_submission(&self, kind: &str, has_found_leader: bool) {
         let mut submissions = self.submissions.lock();
         submissions.kinds.remove(kind);
         submissions.without_leader += u64::from(!has_found_leader);
-        drop(submissions);
-        self.wake_waiting_clients();
     }
 }
 

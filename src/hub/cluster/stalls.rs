@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::Hub;
+use crate::clients::sleepers::WakeEvent;
 use larder_base::clock::{BootTime, RunTime};
 
 /// The part of a gap between two ticks that counts as running: two of their periods.
@@ -86,7 +87,7 @@ impl Hub {
         let was_leased = cluster.router.is_leased(now);
         cluster.router.extend_lease(until);
         if !was_leased {
-            cluster.wake_waiting_clients();
+            self.clients.sleepers.wake(WakeEvent::SlotsChanged);
         }
     }
 

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::Hub;
+use crate::clients::sleepers::WakeEvent;
 use larder_base::lock::{Mutex, MutexGuard};
 
 /// Longest time for which a thread waits for the script lock. The holder may be within one slow
@@ -91,7 +92,7 @@ impl Drop for ScriptLockGuard<'_> {
             is_long.store(false, Ordering::Relaxed);
             // The clients must find the script lock free.
             drop(self.guard.take());
-            self.hub.cluster.wake_waiting_clients();
+            self.hub.clients.sleepers.wake(WakeEvent::ScriptEnded);
         }
     }
 }

@@ -1,11 +1,16 @@
 //! Invalidations that no command sends: those of a worker's maintenance, of lost slots, and of
 //! changes on other nodes.
 
+use std::sync::Arc;
+
 use crate::Hub;
+use crate::clients::Client;
+use crate::tracking::invalidation::InvalidationSender;
 use crate::tracking::other_nodes::FeedKind;
 use crate::tracking::{DeliveryContext, PendingInvalidations, SlotLoss};
 use larder_base::clock::UnixTime;
 use larder_base::slot::Slot;
+use larder_resp::reply::Reply;
 
 impl Hub {
     /// Follows the maintenance of a worker's shards: publishes its events, and does that worker's
@@ -55,11 +60,8 @@ impl Hub {
         if self.tracking.take_lost_keys(is_lost, progress) {
             return true;
         }
-        let mut more = false;
-        self.with_delivery(self.clock.unix_time(), |delivery| {
-            more = self.tracking.notify_slot_loss(progress, delivery)
-        });
-        more
+        let mut delivery = self.delivery(self.clock.unix_time());
+        self.tracking.notify_slot_loss(progress, &mut delivery)
     }
 
     /// Invalidates all keys of all tracking clients, because this node may miss later changes.
@@ -74,32 +76,46 @@ impl Hub {
 
     /// Invalidates keys that have changed on another node, for clients of the gateway.
     pub fn relay_invalidations(&self, kind: FeedKind, keys: &[&[u8]]) {
-        self.with_delivery(self.clock.unix_time(), |delivery| {
-            self.tracking.relay(&self.keyspace, kind, keys, delivery);
-        });
+        let mut delivery = self.delivery(self.clock.unix_time());
+        self.tracking
+            .relay(&self.keyspace, kind, keys, &mut delivery);
+    }
+
+    /// Invalidates keys for one client, or all its keys for `None`, and leaves the table as it is.
+    /// Messages for the client itself are appended to `reply`.
+    pub fn invalidate_for_client(
+        &self,
+        client: &Arc<Client>,
+        keys: Option<&[Arc<[u8]>]>,
+        reply: &mut Reply,
+    ) {
+        let mut delivery = self.delivery(self.clock.unix_time());
+        delivery.current_client = Some((client.id, reply));
+        let mut sender = InvalidationSender::new(&mut delivery);
+        match keys {
+            Some(keys) => sender.invalidate_keys(client, keys),
+            None => sender.invalidate_all(client),
+        }
     }
 
     /// Invalidates all keys of the gateway clients in broadcasting mode.
     pub fn invalidate_gateway_broadcasts(&self) {
-        self.with_delivery(self.clock.unix_time(), |delivery| {
-            self.tracking.invalidate_gateway_broadcasts(delivery);
-        });
+        let mut delivery = self.delivery(self.clock.unix_time());
+        self.tracking.invalidate_gateway_broadcasts(&mut delivery);
     }
 
     fn send_pending(&self, pending: &mut PendingInvalidations, now: UnixTime) {
-        self.with_delivery(now, |delivery| {
-            self.tracking.send_invalidations(pending, None, delivery)
-        });
+        self.tracking
+            .send_invalidations(pending, None, &mut self.delivery(now));
     }
 
-    fn with_delivery(&self, now: UnixTime, run: impl FnOnce(&mut DeliveryContext<'_>)) {
-        let limits = self.config.load().client_output_buffer_limit;
-        run(&mut DeliveryContext {
+    fn delivery(&self, now: UnixTime) -> DeliveryContext<'_> {
+        DeliveryContext {
             clients: &self.clients,
             users: &self.security.users,
-            limits,
+            limits: self.config.load().client_output_buffer_limit,
             now,
             current_client: None,
-        });
+        }
     }
 }

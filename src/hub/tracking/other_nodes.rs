@@ -16,9 +16,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 
 use super::{PendingInvalidations, Tracking};
-use crate::clients::flag;
+use crate::clients::{Client, flag};
 use crate::tracking::invalidation::{DeliveryContext, InvalidationSender};
 use larder_base::lock::RwLock;
+use larder_store::key::Key;
 use larder_store::keyspace::Keyspace;
 use larder_store::observe::invalidation::{ModifiedKey, ModifiedKeys};
 
@@ -108,6 +109,18 @@ impl Tracking {
     /// Prefixes that cover those of all gateway clients in broadcasting mode, without overlap.
     pub fn gateway_prefixes(&self) -> Vec<Box<[u8]>> {
         self.prefixes.read().cover(flag::GATEWAY)
+    }
+
+    /// Whether a client that tracks may have this key in its cache.
+    pub fn may_have_cached(&self, client: &Client, key: &Key<'_>) -> bool {
+        if client.has(flag::TRACKING_BCAST) {
+            let by_client = self.prefixes_by_client.lock();
+            let mut prefixes = by_client.get(&client.id).into_iter().flatten();
+            return prefixes.any(|prefix| key.bytes.starts_with(prefix));
+        }
+        let reader = client.tracking_id.load(Ordering::Relaxed);
+        let table = self.shards[key.shard].table.lock();
+        table.has_reader(key.bytes, reader)
     }
 
     /// Sends invalidations of keys that have changed on another node.

@@ -40,6 +40,7 @@ use crate::overview::merge::{OwnView, Reports};
 use larder_base::rng::Rng;
 use larder_cluster::forecast::Step;
 use larder_hub::Hub;
+use larder_hub::clients::sleepers::WakeEvent;
 use larder_hub::cluster::counters::increment;
 use larder_hub::overview::clients::ClientRates;
 use larder_hub::overview::keys::{KeyExaminer, KeyUsage};
@@ -176,7 +177,7 @@ async fn make_overviews(hub: &Hub, address: Option<SocketAddr>) {
         hub.overviews
             .overview
             .publish(RenderedOverview::new(hub, &overview, state, begun_at));
-        hub.cluster.wake_waiting_clients();
+        hub.clients.sleepers.wake(WakeEvent::OverviewPublished);
     }
 }
 

@@ -12,6 +12,7 @@ use crate::node::Node;
 use crate::table_client::SubmitError;
 use larder_cluster::slot_table::settings::SettingChanges;
 use larder_cluster::slot_table::{ChangeError, TableChange};
+use larder_hub::clients::sleepers::WakeEvent;
 use larder_hub::cluster::{AdminError, AdminRequest, PendingAdminRequest};
 
 /// Time from a node's change of settings to its next one of that kind. Without it, a busy node
@@ -49,7 +50,7 @@ pub(crate) async fn run_requests(
                     .set_status_reason(format!("{request} failed: {error}"));
                 tracing::warn!("{request} failed: {error}");
             }
-            node.hub().cluster.wake_waiting_clients();
+            node.hub().clients.sleepers.wake(WakeEvent::ProposalEnded);
         });
     }
 }
@@ -101,6 +102,7 @@ async fn set_settings(node: &Arc<Node>, changes: &SettingChanges) -> Result<(), 
 async fn end_submission_after_pause(node: Arc<Node>, kind: String) {
     sleep(SETTINGS_PAUSE).await;
     node.hub().cluster.end_submission(&kind, true);
+    node.hub().clients.sleepers.wake(WakeEvent::ProposalEnded);
 }
 
 impl From<SubmitError> for AdminError {

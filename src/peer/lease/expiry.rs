@@ -10,6 +10,7 @@ use crate::tick;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
+use larder_hub::clients::sleepers::WakeEvent;
 use larder_hub::cluster::counters::increment;
 use larder_hub::cluster::stalls::{LeaseState, STEP_MAX};
 
@@ -42,7 +43,7 @@ pub(crate) async fn watch(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, process:
         before = state;
 
         // Replies that wait for a lease have no timer.
-        hub.cluster.wake_waiting_clients();
+        hub.clients.sleepers.wake(WakeEvent::SlotsChanged);
         tick::within(tick::TICK).await;
     }
 }

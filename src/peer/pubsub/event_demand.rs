@@ -15,6 +15,7 @@ use crate::node::Node;
 use crate::rpc::message::{DemandNotice, RpcRequest, RpcResponse};
 use crate::tick;
 use larder_cluster::id::NodeId;
+use larder_hub::clients::sleepers::WakeEvent;
 
 /// Period of the checks for the end of a demand, and of the attempts to reach a member that has not
 /// responded.
@@ -57,7 +58,7 @@ pub(crate) async fn announce(node: Arc<Node>) {
         informed.extend(outcomes.into_iter().flatten());
         if is_wanted {
             demand.set_announced();
-            node.hub().cluster.wake_waiting_clients();
+            node.hub().clients.sleepers.wake(WakeEvent::EventsConfirmed);
         }
 
         tokio::select! {

@@ -17,6 +17,7 @@ use crate::slots::ownership::SlotOwnership;
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
+use larder_hub::clients::sleepers::WakeEvent;
 
 /// Time between two checks for the last claims of a node that has stopped.
 const STOP_CHECK: Duration = Duration::from_millis(1);
@@ -129,7 +130,7 @@ impl Drop for Claim<'_> {
             ownership.serve_acquired(&mut state);
             ownership.publish_copies(&mut state);
             drop(state);
-            ownership.hub.cluster.wake_waiting_clients();
+            ownership.hub.clients.sleepers.wake(WakeEvent::SlotsChanged);
         }
     }
 }

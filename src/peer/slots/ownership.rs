@@ -45,6 +45,7 @@ use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::in_sync::NO_REPLICAS;
 use larder_cluster::slot_table::{Member, SlotRange, SlotTable};
 use larder_hub::Hub;
+use larder_hub::clients::sleepers::WakeEvent;
 use larder_store::transfer::slots::{PURGED_PER_STEP, SlotRole};
 
 /// Maximum number of empty slots in one purge step.
@@ -263,7 +264,7 @@ impl SlotOwnership {
             router.install_view(Arc::clone(&view));
             state.view = view;
             self.table.send_replace(table);
-            self.hub.cluster.wake_waiting_clients();
+            self.hub.clients.sleepers.wake(WakeEvent::SlotsChanged);
             return true;
         }
 
@@ -319,7 +320,7 @@ impl SlotOwnership {
 
         self.table.send_replace(table);
         drop(state);
-        self.hub.cluster.wake_waiting_clients();
+        self.hub.clients.sleepers.wake(WakeEvent::SlotsChanged);
         if !lost.is_empty() {
             self.loss_notifier.notify_lost(&lost);
         }
@@ -505,7 +506,7 @@ impl SlotOwnership {
         self.serve_acquired(&mut state);
         self.publish_copies(&mut state);
         drop(state);
-        self.hub.cluster.wake_waiting_clients();
+        self.hub.clients.sleepers.wake(WakeEvent::SlotsChanged);
     }
 
     /// Waits until some slots have stale keys.
@@ -544,7 +545,7 @@ impl SlotOwnership {
             self.serve_acquired(&mut state);
             self.changes.send_replace(());
             drop(state);
-            self.hub.cluster.wake_waiting_clients();
+            self.hub.clients.sleepers.wake(WakeEvent::SlotsChanged);
         }
         has_more
     }
@@ -584,7 +585,7 @@ impl SlotOwnership {
         // Another thread may pause the slots again as soon as the lock is free.
         self.suspend_eviction(slots, false);
         self.serve_acquired(&mut state);
-        self.hub.cluster.wake_waiting_clients();
+        self.hub.clients.sleepers.wake(WakeEvent::SlotsChanged);
         drop(state);
         self.loss_notifier.notify_resumed(slots);
     }

@@ -12,6 +12,7 @@ use larder_base::slot::Slot;
 use larder_cluster::copies::{LocalCopy, LocalEvent};
 use larder_cluster::saved_node::SavedNode;
 use larder_cluster::slot_set::SlotSet;
+use larder_hub::clients::sleepers::WakeEvent;
 
 impl SlotOwnership {
     /// Stops serving and replicating for good, so that no command or primary changes a key any
@@ -52,7 +53,7 @@ impl SlotOwnership {
         self.publish_copies(&mut state);
         drop(state);
 
-        self.hub.cluster.wake_waiting_clients();
+        self.hub.clients.sleepers.wake(WakeEvent::SlotsChanged);
         self.loss_notifier().notify_lost(&SlotSet::all());
         self.stopped.send_replace(Some((node, slots)));
     }

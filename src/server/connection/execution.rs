@@ -8,13 +8,14 @@ use std::task::Context;
 use super::{Connection, ConnectionState, NextStep, TurnBudget, backpressure, exceeds};
 use crate::connection::gateway::new_pipeline;
 use crate::connection::held::hold;
-use crate::connection::pause::must_wait_for_turn;
 use crate::connection::scratch::{Executor, Scratch, reply_buffer};
+use crate::connection::write_order::{Turn, check_turn};
 use larder_base::limits::{READ_BYTES, YIELD_AFTER_NS};
 use larder_command::cluster::gateway::handle_message;
 use larder_command::core::context::{RetryReason, WorkerLocal};
 use larder_command::core::session::Closing;
-use larder_command::dispatch::execute::{CommandOutcome, execute_inline, paused_by};
+use larder_command::core::wait::Wait;
+use larder_command::dispatch::execute::{CommandOutcome, execute_inline, paused_by, refuse};
 use larder_gateway::GatewayContext;
 use larder_hub::clients::flag;
 use larder_hub::security::audit::AuditEvent;
@@ -318,7 +319,7 @@ impl Connection {
             && self.movable.session.authenticated
             && paused_by(worker, &self.movable.session, args).is_some()
         {
-            self.pause_for(deadline.since(worker.state.unix_time()));
+            self.pause_for(Wait::ClientPause, deadline.since(worker.state.unix_time()));
             return Attempt::Waits;
         }
 
@@ -331,13 +332,19 @@ impl Connection {
             return Attempt::Waits;
         }
 
-        if needs_ticket
-            && self.movable.session.authenticated
-            && !self.is_leaving()
-            && must_wait_for_turn(&mut self.waiting, worker, &mut self.movable.session, args)
-        {
-            self.pause_until_retry();
-            return Attempt::Waits;
+        if needs_ticket && self.movable.session.authenticated && !self.is_leaving() {
+            match check_turn(&mut self.waiting, worker, &self.movable.session, args) {
+                Turn::Come => {}
+                Turn::Awaited => {
+                    self.pause(Wait::Turn);
+                    return Attempt::Waits;
+                }
+                Turn::Busy(error) => {
+                    refuse(worker, &mut self.movable.session, reply, args, error);
+                    self.end_request();
+                    return Attempt::Consumed;
+                }
+            }
         }
 
         let link_mark = self
@@ -408,7 +415,7 @@ impl Connection {
     #[cold]
     fn prepare_retry(&mut self, reason: RetryReason) -> Attempt {
         match reason {
-            RetryReason::Wait => {
+            RetryReason::Wait(wait) => {
                 // The request may wait for the replies of earlier ones that the gateway has
                 // forwarded. Their arrival wakes the connection, so it needs no timer then.
                 let is_draining = self
@@ -416,7 +423,7 @@ impl Connection {
                     .as_mut()
                     .is_some_and(|pipeline| pipeline.wait_until_drained());
                 if !is_draining {
-                    self.pause_until_retry();
+                    self.pause(wait);
                 }
                 Attempt::Waits
             }

@@ -26,6 +26,7 @@ use larder_command::core::replicated_writes::AwaitedWrites;
 use larder_command::core::session::Session;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
+use larder_hub::clients::sleepers::WakeEvent;
 use larder_hub::cluster::stalls::LeaseState;
 use larder_hub::replication::Replication;
 use larder_resp::output::OutputMark;
@@ -88,7 +89,11 @@ pub(super) fn held_bytes(
         }
         LeaseState::Valid => replies.release(&worker.hub.replication, client),
         LeaseState::Awaited => {
-            worker.hub.cluster.wake_when_resumed(client);
+            worker
+                .hub
+                .clients
+                .sleepers
+                .add(WakeEvent::SlotsChanged, client);
             Ok(replies.0.front().map(|first| first.start))
         }
         LeaseState::GivenUp => Err(UnknownOutcome),
@@ -132,7 +137,7 @@ impl HeldReplies {
             return false;
         }
         // This comes before the test, so that no wake-up is missed.
-        hub.cluster.wake_when_resumed(client);
+        hub.clients.sleepers.add(WakeEvent::SaveEnded, client);
         hub.persistence.status().save.attempted_flushes < flush
     }
 

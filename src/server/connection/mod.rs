@@ -23,14 +23,13 @@
 //! batching         reads of several connections     scratch      the buffers of a worker
 //! backpressure     clients that do not read         held         replies that wait for replicas
 //! blocking         blocked clients, long scripts    pause        requests that are tried again
-//! blocked_request  the state of a wait              gateway      replies of other nodes
+//! write_order      writes after a client has left   gateway      replies of other nodes
 //! transfer         the move to another thread       certificate  login by a TLS certificate
 //! movable          the state that moves             error_stats  counts error replies
 //! ```
 
 mod backpressure;
 mod batching;
-mod blocked_request;
 mod blocking;
 mod certificate;
 mod error_stats;
@@ -42,15 +41,14 @@ mod pause;
 mod read_buffer;
 pub(crate) mod scratch;
 pub(crate) mod transfer;
+mod write_order;
 
 use std::io::{self, IoSlice};
 use std::mem;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker, ready};
 
-use tokio::time::Sleep;
 use tracing::debug;
 
 use crate::net::listener::ListenerKind;
@@ -76,8 +74,9 @@ use crate::connection::batching::BatchedInput;
 use crate::connection::gateway::new_pipeline;
 use crate::connection::held::held_bytes;
 use crate::connection::movable::MovableState;
-use crate::connection::pause::WaitingWrites;
+use crate::connection::pause::Pause;
 use crate::connection::scratch::{ClientGuard, Scratch, reply_buffer};
+use crate::connection::write_order::WaitingWrites;
 
 /// One client with its socket, polled by a `ConnectionTask`.
 pub(crate) struct Connection {
@@ -91,7 +90,7 @@ pub(crate) struct Connection {
     /// The TLS handshake has yet to show whether the client's certificate names a user.
     awaits_certificate: bool,
     /// Set while the next request waits for its retry.
-    pause: Option<Pin<Box<Sleep>>>,
+    pause: Option<Pause>,
     waiting: Option<Box<WaitingWrites>>,
     waker: Option<Waker>,
     /// Requests that the gateway has forwarded. On other ports it exists only during a PURGE.
@@ -204,7 +203,7 @@ impl Connection {
                 self.report(&mut scratch.worker);
             }
             if self.waiting.is_some() || self.movable.input_ended {
-                self.update_waiting_writes(&next);
+                self.update_waiting_writes(cx, &scratch.worker, &next);
             }
             match next {
                 NextStep::Continue => {}
@@ -258,10 +257,7 @@ impl Connection {
             .is_some_and(|pipeline| self.pause.is_some() || pipeline.has_retries())
         {
             self.movable.input_ended |= self.socket.has_ended();
-            if self.pause.is_some()
-                && self.movable.input_ended
-                && !self.movable.session.outlasts_client
-            {
+            if self.pause.is_some() && self.movable.input_ended && self.drops_requests() {
                 return NextStep::Close;
             }
         }
@@ -389,10 +385,10 @@ impl Connection {
         if signals & signal::KILL != 0 {
             self.movable.state = ConnectionState::Aborted;
         }
-        // A client that waits for another node or for KEYS is not idle.
+        // A client that waits for another node or for work that it has begun is not idle.
         if signals & signal::IDLE != 0
             && !self.awaits_remote_replies()
-            && self.movable.session.listing.is_none()
+            && self.movable.session.progress.is_none()
         {
             debug!(
                 "closing {}: it was idle for longer than `timeout`",
@@ -415,14 +411,9 @@ impl Connection {
     fn on_no_input(&mut self) -> NextStep {
         // Unsent or reserved replies and offloaded scripts must finish before a shutdown closes the
         // connection.
-        let is_offloaded = self
-            .movable
-            .blocked
-            .as_ref()
-            .is_some_and(|blocked| blocked.is_offloaded);
         let has_work = self.movable.unsent.is_some()
             || self.awaits_remote_replies()
-            || is_offloaded
+            || self.offloaded_slots().is_some()
             || self
                 .movable
                 .session
@@ -457,7 +448,9 @@ impl Connection {
     #[cold]
     fn on_read_end(&mut self, end: io::Result<usize>) -> NextStep {
         // Writes that have arrived before a reset still run, and keep their place in the order.
-        let has_writes = self.waiting.is_some() || self.movable.session.has_pending_writes();
+        let has_writes = self.waiting.is_some()
+            || self.has_request()
+            || self.movable.session.has_pending_writes();
         let Some(error) = end.err().filter(|_| !has_writes) else {
             self.movable.input_ended = true;
             return NextStep::Continue;

@@ -1,7 +1,7 @@
 //! The state of a connection that moves with it to another thread ([`transfer`](super::transfer)).
 
 use super::ConnectionState;
-use crate::connection::blocked_request::BlockedRequest;
+use crate::connection::blocking::request::BlockedRequest;
 use crate::connection::held::HeldReplies;
 use larder_command::core::session::Session;
 use larder_hub::cluster::fencing::Fence;

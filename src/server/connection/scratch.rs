@@ -130,7 +130,7 @@ impl Drop for ClientGuard {
             return;
         }
         self.context.hub.clients.unregister(&self.client);
-        self.context.hub.cluster.forget_waiting_client(&self.client);
+        self.context.hub.clients.sleepers.remove(&self.client);
         self.context
             .handle()
             .connections

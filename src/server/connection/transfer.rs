@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::time::sleep;
 use tracing::warn;
 
 use super::blocking::wait_timer;
@@ -25,6 +24,7 @@ use crate::connection::scratch::{ClientGuard, WorkerContext};
 use crate::net::listener::{Handoff, HandoffOrigin};
 use crate::net::socket::ClientSocket;
 use larder_base::rng::Rng;
+use larder_command::core::wait::Wait;
 use larder_command::dispatch::execute::close_session;
 use larder_hub::clients::Client;
 use larder_resp::reply::Reply;
@@ -102,7 +102,7 @@ impl ConnectionSlot {
                 !is_remote
                     && blocked.is_none()
                     && connection.pause.is_none()
-                    && session.purge.is_none()
+                    && session.progress.is_none()
             }
         }
     }
@@ -179,7 +179,7 @@ impl Future for ConnectionTask {
 pub struct MovedConnection {
     /// A blocked request lacks its timer, which belongs to the old thread.
     movable: MovableState,
-    is_paused: bool,
+    wait: Option<Wait>,
 }
 
 impl MovedConnection {
@@ -245,7 +245,7 @@ impl Connection {
 
         let moved = MovedConnection {
             movable,
-            is_paused: self.pause.is_some(),
+            wait: self.pause.as_ref().map(|pause| pause.wait),
         };
         let client = Arc::clone(&guard.client);
         Some(Handoff {
@@ -260,7 +260,9 @@ impl Connection {
         let now_ms = guard.context.hub.clock.wall_ms();
         let mut connection = Self::with_state(guard, socket, moved.movable);
         // A pause that still lasts starts again before the next request.
-        connection.pause = moved.is_paused.then(|| Box::pin(sleep(Duration::ZERO)));
+        if let Some(wait) = moved.wait {
+            connection.pause_for(wait, Duration::ZERO);
+        }
         if let Some(blocked) = &mut connection.movable.blocked {
             blocked.timer = wait_timer(blocked.timer_end_ms(), now_ms);
         }

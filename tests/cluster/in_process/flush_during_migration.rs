@@ -3,6 +3,7 @@
 
 use larder::base::slot::slot_of;
 use larder::cluster::slot_set::SlotSet;
+use larder::hub::clients::sleepers::WakeEvent;
 use std::sync::atomic::Ordering;
 
 use crate::in_process::nodes::{Node, cluster};
@@ -64,7 +65,7 @@ fn all_wait(node: &Node, set: impl Fn(bool)) {
         });
         other.check(&format!("GET {key}"), "\"v\"");
         set(false);
-        node.hub.cluster.wake_waiting_clients();
+        node.hub.clients.sleepers.wake(WakeEvent::SlotsChanged);
         let reply = client.reply();
         assert!(!reply.is_error(), "{before:?} {flush:?}: {reply}");
         other.check(&format!("EXISTS {key}"), "0");

@@ -1,10 +1,12 @@
 //! SAVE, BGSAVE and LASTSAVE. Another thread does the work, so SAVE delays only its own client.
 
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
+use crate::core::session::Progress;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::core::spec::rules::GatewayRule;
 use crate::core::spec::{CommandGroup, Spec, category};
+use crate::core::wait::Wait;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{Restriction, SavePace};
 use larder_resp::args::Args;
@@ -77,7 +79,7 @@ fn request(cx: &mut Cx<'_>, pace: SavePace) -> Result<Option<u64>, Error> {
         Ok(attempts) => Ok(Some(attempts)),
         // In Redis, the snapshot of SAVE or FLUSHALL delays other commands, and fails none.
         Err(SavePace::Full) if !cx.data.keeps_locks => {
-            cx.retry = Some(RetryReason::Wait);
+            cx.wait_for(Wait::Save);
             Ok(None)
         }
         Err(_) => Err(Error::Fixed("ERR Background save already in progress")),
@@ -85,14 +87,9 @@ fn request(cx: &mut Cx<'_>, pace: SavePace) -> Result<Option<u64>, Error> {
 }
 
 fn save(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    let awaited = cx
-        .session
-        .snapshots
-        .as_mut()
-        .and_then(|snapshots| snapshots.awaited_save.take());
-    let awaited = match awaited {
-        None => request(cx, SavePace::Full)?,
-        requested => requested,
+    let awaited = match cx.session.progress {
+        Some(Progress::Save { attempts }) => Some(attempts),
+        _ => request(cx, SavePace::Full)?,
     };
     let Some(awaited) = awaited else {
         return Ok(());
@@ -100,8 +97,8 @@ fn save(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 
     let status = cx.hub.persistence.status().save.clone();
     if status.successes + status.failures < awaited {
-        cx.session.snapshots.get_or_insert_default().awaited_save = Some(awaited);
-        cx.retry = Some(RetryReason::Wait);
+        cx.session.progress = Some(Progress::Save { attempts: awaited });
+        cx.wait_for(Wait::Save);
         return Ok(());
     }
 

@@ -33,6 +33,7 @@ use crate::core::context::WorkerLocal;
 use crate::core::registry::Command;
 use crate::core::session::Session;
 use crate::core::spec::rules::{GatewayRule, MultiRule, NodeMerge, TransferRule};
+use crate::core::wait::Wait;
 use crate::data::keyspace::{existing_database, parse_database_number};
 use crate::dispatch::route::{
     AdmitError, DataScope, admit_without_data, data_scope, needs_lease, needs_one_node, publishes,
@@ -85,7 +86,7 @@ pub(crate) fn admit(
     }
 
     if session.has_pending_writes() && follows_writes(worker, session, command, args) {
-        return Err(AdmitError::Retry);
+        return Err(AdmitError::Wait(Wait::Forwarded));
     }
     // The pipeline cannot hold this transaction, because it needs the link that watches its keys.
     if rule == MultiRule::Exec && session.remote_watched_slot().is_some() {
@@ -155,7 +156,7 @@ fn hold_without_lease(worker: &WorkerLocal, session: &mut Session) -> Result<(),
         return Ok(());
     }
     hold_for_this_node(&worker.hub, session)?;
-    Err(AdmitError::Retry)
+    Err(AdmitError::Wait(Wait::Outage))
 }
 
 /// Returns whether a request must wait for all earlier writes of its connection. Those with keys
@@ -295,7 +296,7 @@ fn admit_select(
     }
     if db != session.db && session.pending_remote_view() != 0 {
         // The forwarded requests must finish first, because later ones take other links.
-        return Err(AdmitError::Retry);
+        return Err(AdmitError::Wait(Wait::Forwarded));
     }
     Ok(None)
 }
@@ -326,7 +327,7 @@ fn admit_here(
         {
             // Requests forwarded earlier may still be running on the slot's previous owner. They
             // must finish first.
-            return Err(AdmitError::Retry);
+            return Err(AdmitError::Wait(Wait::Forwarded));
         }
         if worker.state.has_lease {
             worker.state.touched_data = true;
@@ -352,5 +353,5 @@ pub(crate) fn hold_for_slot(worker: &WorkerLocal, session: &mut Session, slot: S
     }
     worker.hub.cluster.request_placement(slot);
     let held = hold::hold_request(&worker.hub, session, PartTarget::Slot(slot));
-    held.map_or_else(AdmitError::Rejected, |()| AdmitError::Retry)
+    held.map_or_else(AdmitError::Rejected, |()| AdmitError::Wait(Wait::Outage))
 }

@@ -2,12 +2,12 @@
 //! client until an element is available.
 
 use crate::core::context::Cx;
-use crate::core::pending_wait::TimeoutReply;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{BLOCKING, DENYOOM, WRITE};
 use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
 use crate::core::spec::rules::{PopRule, TimeoutArg};
 use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::core::wait::pending::TimeoutReply;
 use crate::data::list::lmove::{KEYS as SHIFT_KEYS, move_element};
 use crate::data::list::pop::{KEY_AND_ELEMENTS, LmpopRequest};
 use crate::data::list::{ENDS, parse_end, pop_elements};

@@ -6,12 +6,12 @@
 //! that `$` keeps the meaning that it had at first.
 
 use crate::core::context::Cx;
-use crate::core::pending_wait::TimeoutReply;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{BLOCKING, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, RO};
 use crate::core::spec::rules::TimeoutArg;
 use crate::core::spec::{CommandGroup, Spec};
+use crate::core::wait::pending::TimeoutReply;
 use crate::data::elements::check_repeats;
 use crate::data::stream::{
     BoxedStream, ENTRY, consumer_or_new, edit, notify_consumer_created, parse_count, parse_id,

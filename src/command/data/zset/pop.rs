@@ -2,12 +2,12 @@
 //! sorted set.
 
 use crate::core::context::Cx;
-use crate::core::pending_wait::TimeoutReply;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{BLOCKING, FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
 use crate::core::spec::rules::{PopRule, TimeoutArg};
 use crate::core::spec::{CommandGroup, Spec};
+use crate::core::wait::pending::TimeoutReply;
 use crate::data::access::{CreateMissing, KEY};
 use crate::data::elements::{parse_pop_count, write_element};
 use crate::data::zset::{notify_removal, parse_at_least};

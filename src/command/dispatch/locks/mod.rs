@@ -8,7 +8,7 @@
 
 pub(crate) mod hot_reads;
 
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
 use crate::core::data::Data;
 use crate::core::keys;
 use crate::core::registry::Command;
@@ -16,6 +16,7 @@ use crate::core::session::RunMode;
 use crate::core::spec::flags::{NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE};
 use crate::core::spec::rules::{GatewayRule, MultiRule};
 use crate::core::spec::{CommandGroup, Spec};
+use crate::core::wait::Wait;
 use crate::dispatch::prefetch::{Access, Lookahead};
 use crate::dispatch::route::{self, AdmitError};
 use crate::dispatch::{acks, invalidation};
@@ -311,13 +312,12 @@ pub(crate) fn recheck_ownership(cx: &mut Cx<'_>, changes_all: bool) -> Result<()
 /// helps.
 fn reject_or_retry(cx: &mut Cx<'_>, error: AdmitError) -> Error {
     match error {
-        AdmitError::Rejected(error) => error,
+        AdmitError::Rejected(error) => return error,
+        AdmitError::Wait(wait) => cx.wait_for(wait),
         // The retry looks up the slot's new owner.
-        AdmitError::Retry | AdmitError::Remote(_) => {
-            cx.retry = Some(RetryReason::Wait);
-            Error::SlotNotServed
-        }
+        AdmitError::Remote(_) => cx.wait_for(Wait::Slot),
     }
+    Error::SlotNotServed
 }
 
 /// Checks, after a command of a transaction, that this node still owns the slot.
@@ -380,8 +380,7 @@ fn wait_for_script(cx: &mut Cx<'_>, shards: ShardSet) -> Error {
         return link.record_busy(cx.slot);
     }
 
-    route::keep_request(cx.session);
-    cx.retry = Some(RetryReason::Wait);
+    cx.wait_for(Wait::Script);
     Error::BusyScript
 }
 

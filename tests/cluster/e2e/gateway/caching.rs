@@ -76,6 +76,41 @@ fn every_mode_reports_changes_on_all_nodes() {
 }
 
 #[test]
+fn a_clients_own_write_is_invalidated_before_its_next_reply() {
+    let cluster = start(&[]);
+    let tag = key_of(&cluster, 1);
+    for options in ["", "BCAST"] {
+        let mut client = connect(&cluster, 0).hello3();
+        client.check(&format!("CLIENT TRACKING ON {options}"), "OK");
+        for round in 0..10 {
+            let key = format!("{{{tag}}}:{options}:{round}");
+            for (write, replies) in [
+                ("SET KEY 1", 1),
+                ("MSET KEY 2 other 2", 1),
+                ("MULTI\r\nINCR KEY\r\nEXEC", 3),
+                ("EVAL \"redis.call('DEL',KEYS[1])\" 1 KEY", 1),
+                ("FLUSHDB", 1),
+            ] {
+                client.line(&format!("GET {key}"));
+                client.pushes.clear();
+                let write = write.replace(" KEY", &format!(" {key}"));
+
+                // A client that shares its connection has further requests under way.
+                client.send_raw(format!("{write}\r\nGET {{{tag}}}:next\r\n").as_bytes());
+                for _ in 0..=replies {
+                    assert!(!client.reply().is_error(), "{write}");
+                }
+                let is_invalidated = client
+                    .pushes
+                    .iter()
+                    .any(|message| changed_keys(message).is_none_or(|keys| keys.contains(&key)));
+                assert!(is_invalidated, "{write} with tracking {options}");
+            }
+        }
+    }
+}
+
+#[test]
 #[ignore = "nightly"]
 fn only_the_wanted_keys_are_tracked() {
     let cluster = start(&[]);

@@ -3,7 +3,7 @@
 
 use super::databases::moves::move_database;
 use super::{gateway, key_of, owner, start};
-use support::stalls::{SlowCommand, Stage};
+use support::stalls::{Lead, SlowCommand, Stage};
 
 /// The node of the clients' gateway.
 const ENTRANCE: usize = 0;
@@ -37,7 +37,9 @@ fn check_stalls(slow_commands: &[SlowCommand]) {
     let mut faults = Vec::new();
     for stage in &stages {
         for &slow in slow_commands {
-            faults.extend(stage.undone_writes(slow));
+            for lead in [Lead::Nothing, Lead::Read] {
+                faults.extend(stage.undone_writes(slow, lead));
+            }
         }
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));

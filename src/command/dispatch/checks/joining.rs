@@ -13,6 +13,7 @@ use crate::core::registry::Command;
 use crate::core::session::Session;
 use crate::core::spec::CommandGroup;
 use crate::core::spec::flags::ADMIN;
+use crate::core::wait::Wait;
 use crate::dispatch::route::{self, AdmitError, DataScope};
 use larder_hub::clients::flag;
 use larder_hub::mailboxes::persistence::Restriction;
@@ -58,7 +59,7 @@ pub(crate) fn check(
             return Ok(());
         }
         hold_for_this_node(&worker.hub, session)?;
-        return Err(AdmitError::Retry);
+        return Err(AdmitError::Wait(Wait::Outage));
     }
     let has_effects =
         spec.has(ADMIN) || matches!(spec.group, CommandGroup::PubSub | CommandGroup::Scripting);
@@ -67,7 +68,7 @@ pub(crate) fn check(
     }
     let may_wait = session.note_retry(worker.hub.run_time()) < WAIT_MAX;
     Err(if may_wait {
-        AdmitError::Retry
+        AdmitError::Wait(Wait::Joining)
     } else {
         NOT_JOINED.into()
     })

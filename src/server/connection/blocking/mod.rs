@@ -8,6 +8,8 @@
 //! request, or the script thread does. In that time the connection has a placeholder
 //! session without rights, which no request uses.
 
+pub(super) mod request;
+
 use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,16 +19,20 @@ use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget};
-use crate::connection::blocked_request::BlockedRequest;
+use crate::connection::blocking::request::BlockedRequest;
 use crate::connection::held::hold;
 use crate::connection::scratch::{Scratch, reply_buffer};
+use crate::connection::write_order::WaitingWrites;
 use larder_base::clock::UnixTime;
-use larder_command::core::context::WorkerLocal;
+use larder_cluster::slot_set::SlotSet;
+use larder_command::core::context::{RetryReason, WorkerLocal};
 use larder_command::core::link::REPLY_TOO_LARGE;
-use larder_command::core::pending_wait::TimeoutReply;
-use larder_command::core::session::{Closing, ReplyMode, Session};
+use larder_command::core::session::{Closing, ReplyMode};
+use larder_command::core::wait::Wait;
+use larder_command::core::wait::pending::TimeoutReply;
 use larder_command::dispatch::blocking::{self, ParkedCommand};
 use larder_command::dispatch::execute::{CommandOutcome, execute, record_timeout};
+use larder_command::dispatch::write_targets::add_slots;
 use larder_gateway::{RemoteBlockingCommand, reserve};
 use larder_hub::clients::blocked::{UnblockReason, WaitState, Waiter};
 use larder_resp::args::OwnedArgs;
@@ -46,7 +52,7 @@ impl Connection {
         let Some((entry, slot)) = command else { return };
         let Some(waiter) = wait.waiter else { return };
 
-        let placeholder = Session::new(Arc::clone(&self.guard.client), false);
+        let placeholder = self.movable.session.placeholder();
         let own_reply = self.late_reply(worker.state.config(), reply.proto());
         let parked = Box::new(ParkedCommand {
             session: mem::replace(&mut self.movable.session, placeholder),
@@ -74,7 +80,7 @@ impl Connection {
             timer: None,
             fill: wait.fill,
             retry,
-            is_offloaded: false,
+            offloaded_slots: None,
         };
         blocked.timer = wait_timer(blocked.timer_end_ms(), worker.state.now_ms);
         self.movable.blocked = Some(blocked);
@@ -88,8 +94,17 @@ impl Connection {
             return;
         };
 
+        let mut slots = SlotSet::default();
+        add_slots(
+            &worker.hub,
+            Some(self.movable.session.db),
+            entry,
+            args.as_args(),
+            &mut slots,
+        );
+
         let waiter = Waiter::for_offload(&self.guard.client);
-        let placeholder = Session::new(Arc::clone(&self.guard.client), false);
+        let placeholder = self.movable.session.placeholder();
         let own_reply = self.late_reply(worker.state.config(), reply.proto());
         let parked = Box::new(ParkedCommand {
             session: mem::replace(&mut self.movable.session, placeholder),
@@ -104,7 +119,9 @@ impl Connection {
         if waiter.park(parked).is_ok() && worker.hub.scripting.running.offload(Arc::clone(&waiter))
         {
             worker.hub.clients.set_blocked(&self.guard.client, true);
-            self.movable.blocked = Some(BlockedRequest::offloaded(waiter));
+            self.movable.blocked = Some(BlockedRequest::offloaded(waiter, slots));
+            self.waiting
+                .get_or_insert_with(|| WaitingWrites::new(&worker.hub));
             return;
         }
 
@@ -156,7 +173,7 @@ impl Connection {
             }
             _ => {
                 // Reading also notices when the client disconnects.
-                return if is_leaving && !blocked.is_offloaded {
+                return if is_leaving && blocked.offloaded_slots.is_none() {
                     NextStep::Close
                 } else {
                     self.read_while_waiting(cx, scratch, budget)
@@ -269,17 +286,17 @@ impl Connection {
             parked.args.as_args(),
         ) {
             CommandOutcome::Blocked => self.block(&mut scratch.worker, &reply, parked.args),
-            CommandOutcome::Retry(_) => {
-                let mut placeholder = Session::new(Arc::clone(&self.guard.client), false);
-                // The pause reads the placeholder to learn whether it outlasts the end of the
-                // client's input.
-                placeholder.outlasts_client = mem::take(&mut self.movable.session.outlasts_client);
+            CommandOutcome::Retry(reason) => {
+                let placeholder = self.movable.session.placeholder();
                 let session = mem::replace(&mut self.movable.session, placeholder);
                 self.movable.blocked = Some(BlockedRequest {
                     retry: Some(Box::new(ParkedCommand { session, ..parked })),
                     ..blocked
                 });
-                self.pause_until_retry();
+                self.pause(match reason {
+                    RetryReason::Wait(wait) => wait,
+                    RetryReason::LongReply { .. } | RetryReason::NextSlice { .. } => Wait::Memory,
+                });
             }
             CommandOutcome::Remote(_) => {
                 self.movable.session.queue_ticket = None;

@@ -1,6 +1,8 @@
 //! Checks between command lookup and execution. Their order is Redis's and decides which error the
 //! client sees. They change no data except by eviction.
 
+mod joining;
+
 use crate::acl;
 use crate::acl::check::{AclRequest, DenialContext};
 use crate::cache::rule_effects;
@@ -10,9 +12,10 @@ use crate::core::registry::Command;
 use crate::core::session::Session;
 use crate::core::spec::CommandGroup;
 use crate::core::spec::flags::{ALLOW_BUSY, DENYOOM, NO_MULTI};
+use crate::core::wait::Wait;
 use crate::data::{growth, string};
 use crate::dispatch::route::{self, AdmitError};
-use crate::dispatch::{acks, joining, missing_database, restrictions};
+use crate::dispatch::{acks, missing_database, restrictions};
 use larder_base::budget::{Budget, SMALL_WRITE_BYTES};
 use larder_base::slot::Slot;
 use larder_hub::Hub;
@@ -68,9 +71,7 @@ pub(crate) fn check(
 
     // This follows the routing, so that a request for another node evicts nothing here.
     if command.spec.has(DENYOOM) {
-        let checked = check_memory(worker, session, command, *args);
-        checked
-            .inspect_err(|error| session.outlasts_client = matches!(error, AdmitError::Retry))?;
+        check_memory(worker, session, command, *args)?;
     }
 
     check_subscriber(session, command)?;
@@ -140,7 +141,7 @@ fn check_pinned_keys(
     };
     hub.keyspace.require_compression();
     if hub.keyspace.awaits_scheduled_training() {
-        return Err(AdmitError::Retry);
+        return Err(AdmitError::Wait(Wait::Memory));
     }
     hub.keyspace.sweep_for_pinned(args.span_bytes());
     if hub.keyspace.exceeds_pinned_share(args.span_bytes()) {
@@ -227,7 +228,7 @@ fn evict(
         0
     };
     if keyspace.awaits_training(wanted_bytes + spared_bytes) {
-        return Err(AdmitError::Retry);
+        return Err(AdmitError::Wait(Wait::Memory));
     }
 
     let shard = match command.spec.single_key {

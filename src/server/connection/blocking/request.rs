@@ -6,8 +6,9 @@ use std::task::Context;
 
 use tokio::time::Sleep;
 
-use larder_command::core::pending_wait::FillWait;
+use larder_cluster::slot_set::SlotSet;
 use larder_command::core::session::Session;
+use larder_command::core::wait::pending::FillWait;
 use larder_command::dispatch::blocking::{self, ParkedCommand};
 use larder_hub::Hub;
 use larder_hub::clients::blocked::{UnblockReason, WaitState, Waiter};
@@ -21,21 +22,21 @@ pub(crate) struct BlockedRequest {
     pub fill: Option<FillWait>,
     /// Request to run again at once, because a key changed before it was parked.
     pub retry: Option<Box<ParkedCommand>>,
-    /// Another thread runs the request. It must finish even if the client has closed its sending
-    /// side.
-    pub is_offloaded: bool,
+    /// Present if the script thread runs the request: the slots that it may change. It must finish
+    /// even if the client has closed its sending side.
+    pub offloaded_slots: Option<Box<SlotSet>>,
 }
 
 impl BlockedRequest {
     /// State of a connection whose request another thread runs.
-    pub(crate) fn offloaded(waiter: Arc<Waiter>) -> Self {
+    pub(crate) fn offloaded(waiter: Arc<Waiter>, slots: SlotSet) -> Self {
         Self {
             waiter,
             deadline_ms: None,
             timer: None,
             fill: None,
             retry: None,
-            is_offloaded: true,
+            offloaded_slots: Some(Box::new(slots)),
         }
     }
 

@@ -1,0 +1,166 @@
+//! A connection's part in the [order of writes](larder_hub::clients::write_order).
+//!
+//! There is one rule: a connection whose client has left holds up the later writes in the slots
+//! that it may still change, wherever its requests wait.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Context;
+
+use tokio::time::{Sleep, sleep};
+
+use super::{Connection, ConnectionState, NextStep, exceeds};
+use larder_cluster::routing::RoutingView;
+use larder_cluster::slot_set::SlotSet;
+use larder_command::core::context::WorkerLocal;
+use larder_command::core::session::Session;
+use larder_command::dispatch::write_targets::{WriteTarget, slots_of_input, write_target};
+use larder_hub::Hub;
+use larder_hub::clients::sleepers::WakeEvent;
+use larder_hub::clients::write_order::{OVERDUE_AFTER, Overdue, Ticket};
+use larder_resp::args::Args;
+use larder_resp::error::Error;
+use larder_store::shard_set::ShardSet;
+
+/// Present while requests of a connection wait that run even if their client leaves.
+pub(super) struct WaitingWrites {
+    /// Ends when the client may be about to give up.
+    overdue_timer: Pin<Box<Sleep>>,
+    /// The routing view when the wait began.
+    pub(super) view: Arc<RoutingView>,
+    ticket: Option<Ticket>,
+    overdue: Option<Overdue>,
+}
+
+/// Whether a request may run now.
+pub(super) enum Turn {
+    Come,
+    Awaited,
+    /// It waits for a script that is over `busy-reply-threshold`, and gets this error.
+    Busy(Error),
+}
+
+impl WaitingWrites {
+    pub(super) fn new(hub: &Hub) -> Box<Self> {
+        Box::new(Self {
+            overdue_timer: Box::pin(sleep(OVERDUE_AFTER)),
+            view: hub.cluster.router.view(),
+            ticket: None,
+            overdue: None,
+        })
+    }
+}
+
+impl Connection {
+    /// Ends a turn of a connection that has waiting requests, or whose client has left.
+    #[cold]
+    pub(super) fn update_waiting_writes(
+        &mut self,
+        cx: &mut Context<'_>,
+        worker: &WorkerLocal,
+        next: &NextStep,
+    ) {
+        if self.movable.input_ended {
+            return self.hold_up_later_writes(worker);
+        }
+
+        if self.pause.is_none() && self.offloaded_slots().is_none() {
+            // The ticket lasts for all that was read. With a new one for each turn, the rounds
+            // would never end.
+            if !(matches!(next, NextStep::Yield) && self.has_request()) {
+                self.waiting = None;
+            }
+            return;
+        }
+
+        // The client may leave at any moment now, and another worker may get its next write before
+        // this one has noticed that.
+        let has_become_overdue = self.waiting.as_mut().is_some_and(|waiting| {
+            waiting.overdue.is_none() && waiting.overdue_timer.as_mut().poll(cx).is_ready()
+        });
+        if has_become_overdue
+            && !self.drops_requests()
+            && !self.slots_to_write(worker).is_empty()
+            && let Some(waiting) = &mut self.waiting
+        {
+            waiting.overdue = Some(Overdue::new(&worker.hub));
+        }
+    }
+
+    fn hold_up_later_writes(&mut self, worker: &WorkerLocal) {
+        let slots = self.slots_to_write(worker);
+        if slots.is_empty() {
+            self.waiting = None;
+            return;
+        }
+
+        let hub = &worker.hub;
+        let waiting = self.waiting.get_or_insert_with(|| WaitingWrites::new(hub));
+        let overdue = waiting.overdue.get_or_insert_with(|| Overdue::new(hub));
+        overdue.hold_up(slots);
+    }
+
+    /// The slots that the unfinished requests may change: those in the input, at the script thread
+    /// and at other nodes.
+    fn slots_to_write(&self, worker: &WorkerLocal) -> SlotSet {
+        let mut slots = self.offloaded_slots().cloned().unwrap_or_default();
+        if let Some(pipeline) = &self.pipeline {
+            slots = slots.union(&pipeline.written_slots());
+        }
+
+        // Neither a client without the password nor one that does not read its replies shall be
+        // able to stop the writes of all others.
+        let unsent_bytes = self
+            .movable
+            .unsent
+            .as_ref()
+            .map_or(0, |unsent| unsent.pending_bytes());
+        let is_stuck = exceeds(unsent_bytes, self.high_watermark(worker.state.config()));
+        let runs_input = self.movable.state == ConnectionState::Open && self.has_request();
+        if runs_input && !is_stuck && !self.is_unauthenticated() {
+            let input = &self.movable.input[self.movable.consumed..];
+            slots = slots.union(&slots_of_input(&worker.hub, &self.movable.session, input));
+        }
+        slots
+    }
+
+    /// The slots that the script at the script thread may change, if there is one.
+    pub(super) fn offloaded_slots(&self) -> Option<&SlotSet> {
+        self.movable.blocked.as_ref()?.offloaded_slots.as_deref()
+    }
+}
+
+/// Takes a ticket for a request that writes, and checks it.
+#[cold]
+#[inline(never)]
+pub(super) fn check_turn(
+    waiting: &mut Option<Box<WaitingWrites>>,
+    worker: &mut WorkerLocal,
+    session: &Session,
+    args: Args<'_>,
+) -> Turn {
+    let Some(WriteTarget { slot }) = write_target(worker, session, args) else {
+        return Turn::Come;
+    };
+
+    let hub = &worker.hub;
+    let waiting = waiting.get_or_insert_with(|| WaitingWrites::new(hub));
+    let ticket = waiting
+        .ticket
+        .get_or_insert_with(|| hub.write_order.ticket());
+    // This comes before the test, so that no wake-up is missed.
+    hub.clients
+        .sleepers
+        .add(WakeEvent::TurnCame, &session.client);
+
+    if !hub.write_order.has_passed_round(*ticket) {
+        return Turn::Awaited;
+    }
+    // The gateway of a link has ordered its writes. If they waited for those that this node has
+    // forwarded, two nodes could wait for each other.
+    if session.link().is_some() || hub.write_order.may_run(ticket, slot) {
+        return Turn::Come;
+    }
+    let busy = hub.scripting.running.busy_error(ShardSet::ALL);
+    busy.map_or(Turn::Awaited, Turn::Busy)
+}
