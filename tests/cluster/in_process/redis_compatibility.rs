@@ -80,6 +80,8 @@ const ALIKE: &[&str] = &[
     "READWRITE",
     "ASKING",
     "SELECT 0",
+    "SELECT 3",
+    "SELECT 99",
     "SELECT x",
     "SWAPDB 0 1",
     "SWAPDB x 1",
@@ -108,6 +110,9 @@ const BUILT_ALIKE: &[&str] = &[
     "CLUSTER BUMPEPOCH",
 ];
 
+/// What Larder adds to Redis's error for SELECT.
+const SELECT_HINT: &str = ". For other databases, connect to the gateway at gateway-port";
+
 #[test]
 fn replies_match_redis_in_cluster_mode() {
     let Some(redis) = redis() else { return };
@@ -120,18 +125,13 @@ fn replies_match_redis_in_cluster_mode() {
             their = their.hello3();
         }
         for line in ALIKE {
-            let our = our.line(line);
-            let their = their.line(line);
+            let our = our.line(line).to_string().replace(SELECT_HINT, "");
+            let their = their.line(line).to_string();
             if our != their {
                 bad.push(format!(
                     "{line} (RESP3: {resp3})\n  ours:  {our}\n  redis: {their}"
                 ));
             }
-        }
-        // Larder adds where the other databases are.
-        for line in ["SELECT 3", "SELECT 99"] {
-            let error = our.line(line).to_string();
-            assert!(error.starts_with(&their.line(line).to_string()), "{error}");
         }
         for line in BUILT_ALIKE {
             let our = outline(&our.line(line));
