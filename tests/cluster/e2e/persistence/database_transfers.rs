@@ -232,7 +232,7 @@ fn an_export_at_a_gateway_has_all_keys_of_all_databases() {
 
     let imported = larder(gateway_address(&cluster), &["import", &file]);
     assert!(
-        imported.status.success() && imported.stderr.contains("if other nodes evict keys"),
+        imported.status.success() && imported.stderr.contains("may miss the evictions"),
         "{}",
         imported.all()
     );
