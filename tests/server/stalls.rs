@@ -137,7 +137,8 @@ fn a_client_that_leaves_only_reads_behind_holds_up_no_write() {
     let mut control = server.connect();
     let mut leaver = server.connect();
     let script = encode(&["EVAL_RO", UNTIL_RELEASED, "0", "release"]);
-    leaver.send_raw(&[script, encode(&["GET", "k"])].concat());
+    let reads = encode(&["GET", "k"]).repeat(2000);
+    leaver.send_raw(&[script, reads, encode(&["PUBLISH", "c", "m"])].concat());
     await_blocked(&mut control, 1);
     leaver.shutdown_write();
     thread::sleep(TIMEOUT);
@@ -165,6 +166,37 @@ fn writes_get_busy_while_the_endless_script_of_a_client_that_has_left_holds_them
     control.check("SCRIPT KILL", "OK");
     wait_until("writes run again", || !writer.line("SET k new").is_error());
     writer.check("GET k", r#""new""#);
+}
+
+#[test]
+fn a_shutdown_lets_no_write_overtake_that_of_a_client_that_has_left() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let dir = directory.path().to_string_lossy();
+    let flags = ["--dir", &dir, "--busy-reply-threshold", "0"];
+    let mut server = Server::start(&flags);
+    let mut control = server.connect();
+    let mut leaver = server.connect();
+    let script = encode(&["EVAL_RO", "while true do end", "0"]);
+    leaver.send_raw(&[script, encode(&["SET", "k", "old"])].concat());
+    await_blocked(&mut control, 1);
+    thread::sleep(TIMEOUT);
+    drop(leaver);
+
+    let mut writer = server.connect();
+    writer.send_line("SET k new");
+    await_blocked(&mut control, 2);
+    // The shutdown ends the script.
+    assert!(server.terminate().success());
+
+    if writer
+        .reply_or_close()
+        .is_some_and(|reply| !reply.is_error())
+    {
+        let restarted = Server::start(&flags);
+        let mut reader = restarted.connect();
+        wait_until("the keys are loaded", || !reader.line("GET k").is_error());
+        reader.check("GET k", r#""new""#);
+    }
 }
 
 #[test]

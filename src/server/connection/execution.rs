@@ -332,7 +332,7 @@ impl Connection {
             return Attempt::Waits;
         }
 
-        if needs_ticket && self.movable.session.authenticated && !self.is_leaving() {
+        if needs_ticket && self.movable.session.authenticated && !self.movable.input_ended {
             match check_turn(&mut self.waiting, worker, &self.movable.session, args) {
                 Turn::Come => {}
                 Turn::Awaited => {

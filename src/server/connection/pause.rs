@@ -81,19 +81,14 @@ impl Connection {
         scratch: &mut Scratch,
         budget: &mut TurnBudget,
     ) -> NextStep {
-        if self.is_leaving() {
-            if self.drops_requests() {
-                return NextStep::Close;
-            }
-            // The writes of a client that has left go first.
-            if self
-                .pause
-                .as_ref()
-                .is_some_and(|pause| pause.wait == Wait::Turn)
-            {
-                self.end_pause();
-                return NextStep::Continue;
-            }
+        if self.is_leaving() && self.drops_requests() {
+            return NextStep::Close;
+        }
+        // The writes of a client that has left go first.
+        let wait = self.pause.as_ref().map(|pause| pause.wait);
+        if self.movable.input_ended && wait == Some(Wait::Turn) {
+            self.end_pause();
+            return NextStep::Continue;
         }
 
         if self.is_unauthenticated() {

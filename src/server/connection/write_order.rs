@@ -10,11 +10,12 @@ use std::task::Context;
 use tokio::time::{Sleep, sleep};
 
 use super::{Connection, ConnectionState, NextStep, exceeds};
+use larder_base::limits::READ_BYTES;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::Session;
-use larder_command::dispatch::write_targets::{WriteTarget, slots_of_input, write_target};
+use larder_command::dispatch::write_targets::{InputWrites, WriteTarget, write_target};
 use larder_hub::Hub;
 use larder_hub::clients::sleepers::WakeEvent;
 use larder_hub::clients::write_order::{OVERDUE_AFTER, Overdue, Ticket};
@@ -30,6 +31,8 @@ pub(super) struct WaitingWrites {
     pub(super) view: Arc<RoutingView>,
     ticket: Option<Ticket>,
     overdue: Option<Overdue>,
+    /// The writes that were in the input when the client left.
+    left_writes: Option<Box<InputWrites>>,
 }
 
 /// Whether a request may run now.
@@ -47,6 +50,7 @@ impl WaitingWrites {
             view: hub.cluster.router.view(),
             ticket: None,
             overdue: None,
+            left_writes: None,
         })
     }
 }
@@ -80,48 +84,73 @@ impl Connection {
         });
         if has_become_overdue
             && !self.drops_requests()
-            && !self.slots_to_write(worker).is_empty()
+            && self.may_write(worker)
             && let Some(waiting) = &mut self.waiting
         {
             waiting.overdue = Some(Overdue::new(&worker.hub));
         }
     }
 
+    /// Whether an unfinished request may write. This is asked after each retry, so a long input is
+    /// not searched.
+    fn may_write(&self, worker: &WorkerLocal) -> bool {
+        let input = self.runnable_input(worker);
+        input.len() > READ_BYTES
+            || !self.slots_in_flight().is_empty()
+            || !InputWrites::find(&worker.hub, &self.movable.session, input)
+                .slots
+                .is_empty()
+    }
+
     fn hold_up_later_writes(&mut self, worker: &WorkerLocal) {
-        let slots = self.slots_to_write(worker);
-        if slots.is_empty() {
-            self.waiting = None;
+        let hub = &worker.hub;
+        let mut slots = self.slots_in_flight();
+        let earlier = self.waiting.take();
+        let input = self.runnable_input(worker);
+        if input.is_empty() && slots.is_empty() {
             return;
         }
 
-        let hub = &worker.hub;
-        let waiting = self.waiting.get_or_insert_with(|| WaitingWrites::new(hub));
-        let overdue = waiting.overdue.get_or_insert_with(|| Overdue::new(hub));
-        overdue.hold_up(slots);
+        let mut waiting = earlier.unwrap_or_else(|| WaitingWrites::new(hub));
+        if !input.is_empty() {
+            let find = || Box::new(InputWrites::find(hub, &self.movable.session, input));
+            let writes = waiting.left_writes.get_or_insert_with(find);
+            if input.len() > writes.later_bytes {
+                slots = slots.union(&writes.slots);
+            }
+        }
+
+        if slots.is_empty() {
+            waiting.overdue = None;
+        } else {
+            let overdue = waiting.overdue.get_or_insert_with(|| Overdue::new(hub));
+            overdue.hold_up(slots);
+        }
+        self.waiting = Some(waiting);
     }
 
-    /// The slots that the unfinished requests may change: those in the input, at the script thread
-    /// and at other nodes.
-    fn slots_to_write(&self, worker: &WorkerLocal) -> SlotSet {
-        let mut slots = self.offloaded_slots().cloned().unwrap_or_default();
-        if let Some(pipeline) = &self.pipeline {
-            slots = slots.union(&pipeline.written_slots());
+    /// The slots that the requests at the script thread and at other nodes may change.
+    fn slots_in_flight(&self) -> SlotSet {
+        let offloaded = self.offloaded_slots().cloned().unwrap_or_default();
+        match &self.pipeline {
+            Some(pipeline) => offloaded.union(&pipeline.written_slots()),
+            None => offloaded,
         }
+    }
 
-        // Neither a client without the password nor one that does not read its replies shall be
-        // able to stop the writes of all others.
-        let unsent_bytes = self
-            .movable
-            .unsent
-            .as_ref()
-            .map_or(0, |unsent| unsent.pending_bytes());
+    /// The requests that have not started. It is empty for a client without the password, and for
+    /// one that does not read its replies, because neither shall stop the writes of all others.
+    fn runnable_input(&self, worker: &WorkerLocal) -> &[u8] {
+        let unsent = self.movable.unsent.as_ref();
+        let unsent_bytes = unsent.map_or(0, |unsent| unsent.pending_bytes());
         let is_stuck = exceeds(unsent_bytes, self.high_watermark(worker.state.config()));
-        let runs_input = self.movable.state == ConnectionState::Open && self.has_request();
-        if runs_input && !is_stuck && !self.is_unauthenticated() {
-            let input = &self.movable.input[self.movable.consumed..];
-            slots = slots.union(&slots_of_input(&worker.hub, &self.movable.session, input));
+        let is_open = self.movable.state == ConnectionState::Open;
+
+        if is_open && self.has_request() && !is_stuck && !self.is_unauthenticated() {
+            &self.movable.input[self.movable.consumed..]
+        } else {
+            &[]
         }
-        slots
     }
 
     /// The slots that the script at the script thread may change, if there is one.
@@ -153,7 +182,8 @@ pub(super) fn check_turn(
         .sleepers
         .add(WakeEvent::TurnCame, &session.client);
 
-    if !hub.write_order.has_passed_round(*ticket) {
+    // During a shutdown, a worker that has ended would never finish the round.
+    if !hub.write_order.has_passed_round(*ticket) && !hub.shutdown_signal.is_closing() {
         return Turn::Awaited;
     }
     // The gateway of a link has ordered its writes. If they waited for those that this node has
