@@ -47,8 +47,10 @@ impl Disks {
             .expect("the disks are mounted");
         // A node's working directory has the name of its disk.
         let enter = format!("nsenter -t {} -U -m --preserve-credentials", holder.id());
+        // That namespace lacks the names of the seeds, so the node gets its hosts file again.
+        let with_hosts = r#"unshare -m sh -c 'mount --bind "$0" /etc/hosts && exec "$@"' "$PWD/../etc-${PWD##*-}/hosts""#;
         let script = format!(
-            "#!/bin/sh\nexec {enter} {larder} \"$@\" --dir {path}/${{PWD##*/}}\n",
+            "#!/bin/sh\nexec {enter} {with_hosts} {larder} \"$@\" --dir {path}/${{PWD##*/}}\n",
             larder = larder_path()
         );
         tool::write_script(&dir.path().join("larder"), &script);
