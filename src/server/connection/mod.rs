@@ -543,7 +543,7 @@ impl Connection {
             Poll::Ready(Err(error)) => {
                 debug!("cannot write to {}: {error}", self.guard.client.peer);
                 *output = Reply::default();
-                self.movable.state = ConnectionState::Aborted;
+                self.end_after_write_error();
             }
             Poll::Pending => {
                 self.keep_unsent(scratch, remaining_bytes, remaining_bytes < previous_bytes)

@@ -91,6 +91,25 @@ impl Connection {
         }
     }
 
+    /// Ends a connection whose client takes no more replies. Writes that the gateway has forwarded
+    /// will still run, so it stays until then, to hold up the later ones.
+    #[cold]
+    pub(super) fn end_after_write_error(&mut self) {
+        let is_blocked = self
+            .pipeline
+            .as_ref()
+            .is_some_and(|pipeline| pipeline.is_blocked());
+        if is_blocked || !self.movable.session.has_pending_writes() {
+            self.movable.state = ConnectionState::Aborted;
+            return;
+        }
+
+        self.movable.unsent = None;
+        self.movable.held = None;
+        self.movable.input_ended = true;
+        self.movable.state = ConnectionState::Closing;
+    }
+
     /// Whether an unfinished request may write. This is asked after each retry, so a long input is
     /// not searched.
     fn may_write(&self, worker: &WorkerLocal) -> bool {
