@@ -28,6 +28,7 @@
 //! - [`saved_node`]: the state that a node saves with its keys for a restart.
 //! - [`voters`]: the members that take part in Raft.
 //! - [`routing`]: the check before each command whether this node serves the slot.
+//! - [`gateway_order`]: when the requests that a gateway forwards may start, run again and reply.
 #![warn(unreachable_pub)]
 
 pub mod absences;
@@ -35,6 +36,7 @@ pub mod bootstrap;
 pub mod copies;
 pub mod databases;
 pub mod forecast;
+pub mod gateway_order;
 pub mod generation;
 pub mod health;
 pub mod id;

@@ -130,7 +130,7 @@ fn carry_out(
             Some(Err(error)) => return Err(refusal(kind, error)),
             None => {}
         }
-    } else if cx.session.pending_remote_view() != 0 {
+    } else if cx.session.has_forwarded() {
         // The requests that a gateway has forwarded before this one must run with the old settings.
         cx.wait_for(Wait::Forwarded);
         return Ok(None);

@@ -90,13 +90,6 @@ pub(crate) enum CallOutcome {
     MayStillRun,
 }
 
-impl CallOutcome {
-    /// Whether the upstream failed after the request was sent.
-    pub(crate) fn is_unknown(&self) -> bool {
-        matches!(self, Self::Lost | Self::MayStillRun)
-    }
-}
-
 /// Forwarded request that the client waits for.
 pub(crate) struct UpstreamCall {
     notifier: Rc<ReplyNotifier>,
@@ -122,6 +115,7 @@ impl UpstreamCall {
     }
 
     /// Takes the result and leaves `Pending`.
+    #[inline]
     pub(crate) fn take(&self) -> CallOutcome {
         let outcome = self.outcome.replace(CallOutcome::Pending);
         if let CallOutcome::Reply(reply) = &outcome {
@@ -149,16 +143,6 @@ impl UpstreamCall {
             CallOutcome::Reply(reply) => Some(reply),
             _ => None,
         }
-    }
-
-    /// Whether it has no result yet.
-    pub(crate) fn is_pending(&self) -> bool {
-        matches!(*self.outcome.borrow(), CallOutcome::Pending)
-    }
-
-    /// Whether the upstream failed after the request was sent.
-    pub(crate) fn is_lost(&self) -> bool {
-        self.outcome.borrow().is_unknown()
     }
 
     /// Counts the `bytes` of an incomplete reply. Returns false if the reply must be dropped.

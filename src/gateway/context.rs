@@ -3,7 +3,8 @@
 use std::rc::Rc;
 
 use crate::pool::UpstreamPool;
-use larder_cluster::routing::RoutingView;
+use larder_cluster::gateway_order::Order;
+use larder_cluster::routing::{RoutingView, VersionedView};
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::Session;
 
@@ -15,4 +16,20 @@ pub struct GatewayContext<'a> {
     /// The routing view from before the connection began to wait for the writes of clients that
     /// have left; see [`larder_hub::clients::write_order`]. `None` if it has not waited.
     pub view_before_wait: Option<&'a RoutingView>,
+}
+
+impl GatewayContext<'_> {
+    /// The order of the pending requests. The session keeps it, because a request that would run in
+    /// place must ask it, too.
+    #[inline]
+    pub(crate) fn order(&mut self) -> &mut Order {
+        self.session.forwarded.get_or_insert_default()
+    }
+
+    /// The latest routing view.
+    #[inline]
+    pub(crate) fn view(&mut self) -> Rc<VersionedView> {
+        let router = &self.worker.hub.cluster.router;
+        Rc::clone(self.worker.state.routing.current(router))
+    }
 }

@@ -25,10 +25,10 @@
 //!
 //! Modules:
 //! - `plan`: splits commands by slot or node, and merges their replies.
-//! - `pipeline`: the forwarded requests of one client, in order.
+//! - `pipeline`: the forwarded requests of one client. [`larder_cluster::gateway_order`] decides
+//!   their order.
 //! - `pending`: one forwarded request and its parts.
 //! - `account`: the memory that the gateway holds for a client.
-//! - `failure`, `retry`: the table of what follows a failed attempt, and its application.
 //! - `local`: parts that run on this node.
 //! - `remote_blocking`: blocking commands on other nodes.
 //! - `link`, `upstream`, `pool`: connections to other nodes.
@@ -41,7 +41,6 @@
 mod account;
 mod call;
 mod context;
-pub mod failure;
 mod feeds;
 mod link;
 mod local;
@@ -50,7 +49,6 @@ mod pipeline;
 mod plan;
 mod pool;
 mod remote_blocking;
-mod retry;
 mod script_sync;
 mod transfer;
 mod upstream;

@@ -33,7 +33,9 @@ pub(crate) fn run_locally(
         .slot()
         .is_some_and(|slot| !has_lease || !router.serves(slot))
     {
-        part.has_met_outage |= !has_lease || router.is_stopped();
+        if !has_lease || router.is_stopped() {
+            context.order().meet_outage();
+        }
         return None;
     }
 
@@ -114,7 +116,9 @@ pub(crate) fn run_locally(
 
         let refusal = Refusal::decode(&last);
         is_refused |= refusal.is_some();
-        part.has_met_outage |= refusal == Some(Refusal::ClusterDown);
+        if refusal == Some(Refusal::ClusterDown) {
+            context.order().meet_outage();
+        }
     }
 
     (!is_refused).then(|| PartReply::new(&notifier.account, last))

@@ -10,23 +10,26 @@ use smallvec::{SmallVec, smallvec};
 use crate::account::{Account, Charge, PartReply};
 use crate::call::{ReplyNotifier, UpstreamCall};
 use crate::link::Caller;
-use crate::plan::{Coverage, MergeRule, PlannedPart};
-use crate::retry::check_hold;
+use crate::plan::{Coverage, GatewayPlan, MergeRule, PlannedPart};
 use crate::upstream::Upstream;
 use larder_base::clock::RunTime;
 use larder_base::limits::REQUEST_MAX_BYTES;
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
+use larder_cluster::gateway_order::failure::{KeyUse, RequestClass};
 use larder_command::cluster::gateway::PartTarget;
 use larder_command::core::context::WorkerLocal;
+use larder_command::core::keys::for_each_key;
 use larder_command::core::link::{LinkClient, LinkMessage, PROVISIONAL};
 use larder_command::core::registry::{self, Command};
 use larder_command::core::replicated_writes::AwaitedWrites;
+use larder_command::core::spec::key_spec::ACCESS;
+use larder_config::choices::WriteAcks;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_resp::reply::Reply;
+use larder_resp::reply::{Proto, Reply};
 use larder_resp::request::{RequestLimits, Scan, Scanner};
 
 /// Approximate size of the message that precedes a part whose keys are cached.
@@ -34,13 +37,13 @@ const TRACK_REQUEST_BYTES: usize = 80;
 /// Memory of a part beside its request and its reply, also in its upstream.
 const PART_BYTES: usize = 384;
 
-/// State of a part.
+/// What a part has at hand. The order decides when it starts.
 pub(crate) enum PartState {
     Unsent,
-    /// Waits for an earlier request of the same slot before it is sent again.
-    Deferred,
     Sent(Rc<UpstreamCall>),
     Done(PartReply),
+    /// Its node has failed or left, and the request goes on without it.
+    Skipped,
 }
 
 impl PartState {
@@ -70,11 +73,10 @@ pub(crate) struct RequestPart {
     pub client: Option<LinkClient>,
     /// Its client, if the part may take a fill lease. The other node needs only the user.
     pub user: Option<Rc<Caller>>,
-    /// An attempt has failed for lack of a node or a lease, and not only because the slot was
-    /// migrating.
-    pub has_met_outage: bool,
-    /// It is a write, and an attempt has had an unknown result.
-    pub may_have_written: bool,
+    /// Its last attempt has failed.
+    pub has_failed: bool,
+    /// A script has held its slot, so it takes an upstream on which it can wait.
+    pub meets_script: bool,
     /// Number of redirects that it has followed.
     pub redirects: u32,
     /// Time of the last attempt to send or run it.
@@ -97,20 +99,19 @@ impl From<PlannedPart> for RequestPart {
 impl RequestPart {
     /// Creates an unsent part.
     pub(crate) fn new(target: PartTarget, bytes: Bytes, requests: u32) -> Self {
-        let state = PartState::Unsent;
         Self {
             target,
             moved_to: None,
             bytes,
             requests,
-            state,
+            state: PartState::Unsent,
             awaited: None,
             is_cached: false,
             caller: None,
             client: None,
             user: None,
-            has_met_outage: false,
-            may_have_written: false,
+            has_failed: false,
+            meets_script: false,
             redirects: 0,
             tried_at: None,
             held_since: None,
@@ -179,6 +180,29 @@ impl RequestPart {
         None
     }
 
+    /// The keys of its command, which `writes` or only reads.
+    pub(crate) fn key_use(&self, writes: bool) -> KeyUse {
+        let mut keys = KeyUse::default();
+        let has_all_keys = self.with_command(|command, args| {
+            let visited = for_each_key(command.spec, args, |at, flags| {
+                if !writes || flags & ACCESS != 0 {
+                    keys.read.insert(args[at].to_vec());
+                }
+                if writes {
+                    keys.written.insert(args[at].to_vec());
+                }
+            });
+            visited.is_ok() && command.spec.has_keys() && command.spec.hidden_keys.is_none()
+        });
+        keys.reads_any = has_all_keys != Some(true);
+        keys
+    }
+
+    /// See [`PartState::Skipped`].
+    pub(crate) fn is_skipped(&self) -> bool {
+        matches!(self.state, PartState::Skipped)
+    }
+
     /// Reply of a completed part.
     pub(crate) fn reply(&self) -> Option<&[u8]> {
         match &self.state {
@@ -188,7 +212,7 @@ impl RequestPart {
     }
 }
 
-/// Kind of a request, which decides about its upstream and its retries.
+/// Kind of a request, which decides about its upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestKind {
     /// On the shared upstream for reads.
@@ -209,6 +233,31 @@ pub(crate) enum RequestKind {
 }
 
 impl RequestKind {
+    /// The kind of a planned request by itself.
+    pub(crate) fn of_plan(plan: &GatewayPlan) -> Self {
+        match plan {
+            GatewayPlan::Forward {
+                is_script, writes, ..
+            }
+            | GatewayPlan::Exec {
+                is_script, writes, ..
+            } => Self::of(*is_script, *writes),
+            // WAIT blocks at the other node, where it would delay the other clients of a shared
+            // upstream. So it takes one for scripts.
+            GatewayPlan::Split {
+                merge_rule, writes, ..
+            } => Self::of(*merge_rule == MergeRule::FewestReplicas, *writes),
+            GatewayPlan::Cover {
+                is_long, writes, ..
+            } => Self::of(*is_long, *writes),
+            GatewayPlan::SplitExec(split) => Self::of(split.has_script, split.writes),
+            GatewayPlan::Block { .. } => Self::Blocking,
+            GatewayPlan::Watch { .. } => Self::Watch,
+            GatewayPlan::Transfer(_) => Self::Write,
+            GatewayPlan::Refused(_) => Self::Read,
+        }
+    }
+
     /// The kind of a request that needs no dedicated upstream.
     pub(crate) fn of(is_script: bool, writes: bool) -> Self {
         if is_script {
@@ -239,6 +288,8 @@ pub(crate) struct PendingRequest {
     /// Set by CLIENT REPLY.
     pub suppress_reply: bool,
     pub kind: RequestKind,
+    /// The client's protocol version when it sent the request.
+    pub proto: Proto,
     /// Replies to later requests that ran on this node.
     pub deferred_output: Reply,
     /// All its memory except the replies to its present parts.
@@ -261,6 +312,7 @@ impl PendingRequest {
             asks_to_wait: false,
             suppress_reply: false,
             kind,
+            proto: Proto::Resp2,
             deferred_output: Reply::default(),
             charge: Charge::default(),
         }
@@ -271,31 +323,35 @@ impl PendingRequest {
         Self::new(kind, smallvec![part], MergeRule::AsIs, writes)
     }
 
-    /// The parts whose last attempt has an unknown result, until that outcome is taken.
-    pub(crate) fn lost_parts(&self) -> impl Iterator<Item = &RequestPart> {
-        self.parts
-            .iter()
-            .filter(|part| matches!(&part.state, PartState::Sent(call) if call.is_lost()))
+    /// What a second run of one of its parts would do.
+    pub(crate) fn class_of(&self, part: &RequestPart, acks: WriteAcks) -> RequestClass {
+        let is_idempotent = |command: &Command, args: Args<'_>| (command.spec.is_idempotent)(args);
+        match self.kind {
+            RequestKind::ExecAfterWatch => RequestClass::Watched {
+                writes: self.writes,
+            },
+            _ if self.coverage.is_some() => RequestClass::AllSlots,
+            _ if !self.writes => RequestClass::Read,
+            // With this setting, each key is linearizable. A write that runs twice would break
+            // that, because another client may write between the two runs.
+            _ if acks == WriteAcks::All => RequestClass::Unrepeatable,
+            RequestKind::Blocking => RequestClass::BlockedWrite,
+            _ if part.with_command(is_idempotent) == Some(true) => RequestClass::IdempotentWrite,
+            _ => RequestClass::Unrepeatable,
+        }
     }
 
-    /// Whether a part waits for its next attempt after an outage, in which its client may have
-    /// given up.
-    pub(crate) fn is_held(&self) -> bool {
-        self.parts.iter().any(|part| {
-            part.has_met_outage && matches!(part.state, PartState::Unsent | PartState::Deferred)
-        })
-    }
-
-    /// Whether the repetition of a write has got an error, although its first attempt may have run.
-    /// The client would take that error to mean that the write has had no effect.
-    ///
-    /// A blocking command does not count. What its first attempt has popped is lost whatever the
-    /// reply, and its client must get the error of CLIENT UNBLOCK.
-    pub(crate) fn has_misleading_error(&self) -> bool {
-        let is_misleading = |part: &RequestPart| {
-            part.may_have_written && part.reply().is_some_and(|reply| reply.starts_with(b"-"))
-        };
-        self.kind != RequestKind::Blocking && self.parts.iter().any(is_misleading)
+    /// Removes the parts for nodes that were skipped. Returns whether the others must run again.
+    pub(crate) fn remove_skipped(&mut self) -> bool {
+        let mut has_removed = false;
+        while let Some(skipped) = self.parts.iter().find(|part| part.is_skipped()) {
+            let target = skipped.target;
+            self.parts.retain(|part| part.target != target);
+            has_removed = true;
+        }
+        // The other nodes take over the keys of an absent node, and may have answered before they
+        // did. Their replies would then leave these keys out.
+        has_removed && matches!(self.merge, MergeRule::RandomKey | MergeRule::Keyspace)
     }
 
     /// Counts its parts for the client, and those that will be sent `later`.
@@ -373,7 +429,7 @@ impl PendingRequest {
         let replies = self.parts.iter().filter_map(RequestPart::reply);
         let now = worker.hub.run_time();
         let is_missing_slots = coverage.end_round(replies.clone(), &view, now, |hold| {
-            check_hold(&worker.hub, hold, now)
+            hold.check_and_count(&worker.hub, now)
         });
 
         // The coverage has copied the results, so they go on counting for the client after the
@@ -391,22 +447,5 @@ impl PendingRequest {
             .map(RequestPart::from)
             .collect();
         true
-    }
-
-    /// Collects the ordinary replies of its parts. Returns whether all parts are done.
-    pub(crate) fn collect_replies(&mut self) -> bool {
-        let mut done = true;
-        for part in &mut self.parts {
-            match &part.state {
-                PartState::Done(_) => {}
-                PartState::Unsent | PartState::Deferred => done = false,
-                // A failure stays in the call, where `retry_or_fail` finds it.
-                PartState::Sent(call) => match call.take_reply() {
-                    Some(reply) => part.state = PartState::Done(reply),
-                    None => done = false,
-                },
-            }
-        }
-        done
     }
 }

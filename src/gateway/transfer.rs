@@ -21,7 +21,6 @@ use crate::account::{Charge, PartReply};
 use crate::call::{CallOutcome, ReplyNotifier, UpstreamCall};
 use crate::plan::{KeyTransfer, SourceValue, TIME_REQUEST, read_integer, read_time_ms};
 use crate::pool::{UpstreamPool, Watcher};
-use crate::retry::check_hold;
 use crate::upstream::{Upstream, UpstreamKey};
 use larder_base::limits::{GATEWAY_READ_BYTES, GATEWAY_RETRY, GATEWAY_TRANSFER_BYTES};
 use larder_base::slot::Slot;
@@ -125,14 +124,11 @@ impl TransferRun<'_> {
                 Err(error @ (StepError::Retry | StepError::Outage)) => {
                     has_met_outage |= matches!(error, StepError::Outage);
                     let since = *held_since.get_or_insert(now);
-                    match check_hold(
-                        hub,
-                        Hold {
-                            target: PartTarget::Slot(self.slot),
-                            since,
-                        },
-                        now,
-                    ) {
+                    let hold = Hold {
+                        target: PartTarget::Slot(self.slot),
+                        since,
+                    };
+                    match hold.check_and_count(hub, now) {
                         Ok(()) => sleep(GATEWAY_RETRY).await,
                         // The usual error would tell the client that the command has had no effect.
                         Err(_) if self.has_written => return Some(NOT_COMPLETED.to_vec()),

@@ -143,7 +143,7 @@ fn wait_for_keys<'k>(
     }
     // A client with requests on other nodes sends several at a time, so it may be sharing its
     // connection.
-    if awaited.is_empty() || cx.session.pending_remote_view() != 0 {
+    if awaited.is_empty() || cx.session.has_forwarded() {
         return Ok(FillOutcome::Unawaited);
     }
     let outcome = wait::wait_for_fill(

@@ -5,7 +5,7 @@
 //! - `keys`: finds the keys of a request.
 //! - `options`: reads the options of a request.
 //! - `session`: the state of a connection.
-//! - `subscriptions` and `replicated_writes`: parts of that state.
+//! - `gateway_session`, `subscriptions` and `replicated_writes`: parts of that state.
 //! - `context`: the context of a running command.
 //! - `wait`: the reasons for which a request waits, and the rule for each.
 //! - `data` and `locked_shards`: the keys that it sees, and the locks that it holds.
@@ -20,6 +20,7 @@ pub mod context;
 pub mod cover;
 pub(crate) mod data;
 pub mod hot_keys;
+pub mod gateway_session;
 pub mod keys;
 pub mod link;
 pub(crate) mod locked_shards;

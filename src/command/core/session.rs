@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::core::gateway_session::GatewaySession;
 use crate::core::link::LinkSession;
 use crate::core::registry::Command;
 use crate::core::replicated_writes::ReplicatedWrites;
 use crate::core::subscriptions::Subscriptions;
 use larder_base::clock::{RunTime, UnixTime};
-use larder_base::slot::Slot;
+use larder_cluster::gateway_order::Order;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::ClientNetwork;
 use larder_config::Config;
@@ -103,18 +104,6 @@ impl CachingState {
             CachingMode::OptOut => !self.has_override,
         }
     }
-}
-
-/// The writes that the gateway has forwarded for a client, and that its next WAIT covers.
-#[derive(Clone, Copy, Debug)]
-pub struct ForwardedWrites {
-    /// Version of the slot table when the first write was forwarded.
-    pub table_version: u64,
-    /// The lowest and the highest of their slots.
-    pub slots: (u16, u16),
-    /// A WAIT has followed. The record stays until the next write, because the client may repeat a
-    /// WAIT that has failed.
-    pub is_awaited: bool,
 }
 
 /// Work that the next request has begun, and that its next attempt continues.
@@ -230,27 +219,6 @@ pub enum Origin {
     Internal,
 }
 
-/// State of the requests that the gateway has forwarded to other nodes for its client.
-#[derive(Debug, Default)]
-pub struct GatewaySession {
-    /// Version of the slot table by which the gateway forwarded requests that have no reply yet; 0
-    /// without any. Under a later version, local commands could overtake them.
-    pub pending_remote_view: u64,
-    /// One of these requests writes, or has done so.
-    pub has_pending_writes: bool,
-    /// Slot whose keys the gateway watches on another node.
-    pub remote_watched_slot: Option<Slot>,
-    pub forwarded_writes: Option<ForwardedWrites>,
-}
-
-impl GatewaySession {
-    /// Records that no forwarded request is pending.
-    pub fn forget_pending(&mut self) {
-        self.pending_remote_view = 0;
-        self.has_pending_writes = false;
-    }
-}
-
 /// How the current request of a session is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunMode {
@@ -290,6 +258,8 @@ pub struct Session {
     /// request fails if it needs that memory again.
     pub lacks_reply_memory: bool,
     pub origin: Origin,
+    /// The order of the requests that were forwarded to other nodes. Present after the first one.
+    pub forwarded: Option<Box<Order>>,
     pub network: ClientNetwork,
     pub run_mode: RunMode,
     /// A script runs the current command.
@@ -329,6 +299,7 @@ impl Session {
             is_audited: false,
             lacks_reply_memory: false,
             origin: Origin::Client,
+            forwarded: None,
             network: ClientNetwork::Internal,
             run_mode: RunMode::Direct,
             in_script: false,
@@ -462,43 +433,6 @@ impl Session {
     #[inline]
     pub(crate) fn is_internal(&self) -> bool {
         matches!(self.origin, Origin::Internal)
-    }
-
-    /// The state of a gateway's client. The placeholder that a connection has while its session is
-    /// parked has none.
-    #[inline]
-    pub fn gateway_mut(&mut self) -> Option<&mut GatewaySession> {
-        if let Origin::Gateway(gateway) = &mut self.origin {
-            Some(gateway)
-        } else {
-            None
-        }
-    }
-
-    /// See [`GatewaySession::pending_remote_view`]; 0 for other origins.
-    #[inline]
-    pub(crate) fn pending_remote_view(&self) -> u64 {
-        if let Origin::Gateway(gateway) = &self.origin {
-            gateway.pending_remote_view
-        } else {
-            0
-        }
-    }
-
-    /// See [`GatewaySession::has_pending_writes`]; false for other origins.
-    #[inline]
-    pub fn has_pending_writes(&self) -> bool {
-        matches!(&self.origin, Origin::Gateway(gateway) if gateway.has_pending_writes)
-    }
-
-    /// See [`GatewaySession::remote_watched_slot`]; `None` for other origins.
-    #[inline]
-    pub fn remote_watched_slot(&self) -> Option<Slot> {
-        if let Origin::Gateway(gateway) = &self.origin {
-            gateway.remote_watched_slot
-        } else {
-            None
-        }
     }
 
     /// Returns whether only commands for subscribers are allowed. RESP2 clients cannot tell other

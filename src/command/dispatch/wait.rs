@@ -68,7 +68,7 @@ pub(crate) fn block_client(cx: &mut Cx<'_>, wait: WaitRequest<'_>) -> Result<(),
         wait.on_timeout.write(cx.reply);
         return Ok(());
     }
-    if cx.session.pending_remote_view() != 0 {
+    if cx.session.has_forwarded() {
         cx.wait_for(Wait::Forwarded);
         return Err(Error::SlotNotServed);
     }

@@ -360,7 +360,7 @@ impl<'a> ScriptRun<'a> {
 
 /// Marks a script that has changed nothing for a new start on the thread for long scripts.
 fn restart_on_script_thread(cx: &mut Cx<'_>) -> ScriptStopReason {
-    if cx.session.pending_remote_view() != 0 {
+    if cx.session.has_forwarded() {
         cx.wait_for(Wait::Forwarded);
     } else if !cx.hub.scripting.running.has_room_to_offload() {
         cx.wait_for(Wait::ScriptThread);

@@ -13,6 +13,7 @@ use crate::remote_blocking::{DedicatedUpstream, RemoteBlock};
 use crate::script_sync::sync_needed;
 use crate::upstream::UpstreamKey;
 use larder_base::slot::Slot;
+use larder_cluster::gateway_order::{Ending, LinkId, PartId, Scope};
 use larder_command::cluster::gateway::PartTarget;
 use larder_command::core::session::ReplyMode;
 use larder_command::transaction;
@@ -29,7 +30,6 @@ impl Pipeline {
         slot: Slot,
         command: RemoteBlockingCommand,
     ) {
-        self.view = None;
         let spec = command.command().spec;
         if spec.blocking.is_none() {
             // Like any forwarded request, it may need its script, its user and the tracking of its
@@ -37,12 +37,8 @@ impl Pipeline {
             self.caches_keys = record_reads(&context.worker.hub, context.session, command.args());
             let part = RequestPart::new(PartTarget::Slot(slot), encode(command.args()), 1);
             let kind = RequestKind::of(spec.script.is_some(), command.writes());
-            self.send_request(
-                context,
-                reply,
-                PendingRequest::single(kind, part, command.writes()),
-            );
-            self.barrier = true;
+            let request = PendingRequest::single(kind, part, command.writes());
+            self.enqueue(context, reply, Scope::Alone, request);
         } else {
             self.begin_block(context, reply, slot, command);
         }
@@ -70,8 +66,12 @@ impl Pipeline {
         )));
         let part = RequestPart::new(PartTarget::Slot(slot), Bytes::new(), 1);
         let request = PendingRequest::single(RequestKind::Blocking, part, writes);
-        self.send_request(context, reply, PendingRequest { charge, ..request });
-        self.barrier = true;
+        self.enqueue(
+            context,
+            reply,
+            Scope::Alone,
+            PendingRequest { charge, ..request },
+        );
     }
 
     pub(super) fn submit_watch(
@@ -105,27 +105,8 @@ impl Pipeline {
         }
 
         let part = RequestPart::new(PartTarget::Slot(slot), encode(args), 1);
-        self.send_request(
-            context,
-            reply,
-            PendingRequest::single(RequestKind::Watch, part, false),
-        );
-        self.barrier = true;
-    }
-
-    /// Sends WATCH. If its slot has come to this node while it was held, it takes a link to this
-    /// node.
-    pub(super) fn send_watch(
-        &mut self,
-        context: &GatewayContext<'_>,
-        key: UpstreamKey,
-        part: &mut RequestPart,
-    ) {
-        let Some(watch) = &mut self.watch else { return };
-        let upstream = watch
-            .upstream
-            .get_or_insert_with(|| context.upstreams.watcher(key));
-        part.send(&context.worker.hub, upstream, &self.notifier);
+        let request = PendingRequest::single(RequestKind::Watch, part, false);
+        self.enqueue(context, reply, Scope::Alone, request);
     }
 
     pub(super) fn submit_exec(
@@ -147,7 +128,7 @@ impl Pipeline {
             if has_local_watch || has_lost_watch {
                 return reply.null_array();
             }
-            return self.send_request(context, reply, exec);
+            return self.enqueue(context, reply, Scope::Slots, exec);
         };
         let Some(upstream) = watch.upstream else {
             return reply.null_array();
@@ -156,32 +137,54 @@ impl Pipeline {
             return reply.null_array();
         }
 
-        for part in &mut exec.parts {
-            if exec.kind == RequestKind::Script {
-                part.caller = Some(Caller::of(context.session, &mut self.caller));
-                sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
-            }
-            part.user = Some(Caller::of(context.session, &mut self.caller));
-            part.is_cached = self.caches_keys;
-            part.send(&context.worker.hub, &upstream, &self.notifier);
+        if exec.kind == RequestKind::Script {
+            exec.parts[0].caller = Some(Caller::of(context.session, &mut self.caller));
+            sync_needed(
+                &context.worker.hub,
+                &upstream,
+                &self.notifier,
+                &exec.parts[0].bytes,
+            );
         }
-
-        // Dropping the upstream now would close it, and fail the transaction.
+        exec.kind = RequestKind::ExecAfterWatch;
         self.exec_upstream = Some(upstream);
-        self.enqueue(
-            context,
-            reply,
-            PendingRequest {
-                kind: RequestKind::ExecAfterWatch,
-                ..exec
-            },
-        );
-        self.barrier = true;
+        self.enqueue(context, reply, Scope::Alone, exec);
     }
 
-    /// Sends a blocking command. If its slot has migrated to this node, it takes a link to this
-    /// node.
-    pub(super) fn send_blocking(
+    /// Sends a request that runs alone on an upstream of its own. If its slot has come to this node
+    /// while it was held, it takes a link to this node.
+    pub(super) fn send_dedicated(
+        &mut self,
+        context: &mut GatewayContext<'_>,
+        id: PartId,
+        request: &mut PendingRequest,
+        key: UpstreamKey,
+    ) {
+        if let Some(denied) = self
+            .remote_block
+            .as_ref()
+            .and_then(|block| block.denied_state())
+        {
+            request.parts[id.part].state = denied;
+            return context.order().finish(id, Ending::Result);
+        }
+
+        let is_first = context.order().start(id, LinkId::NONE);
+        debug_assert!(is_first, "nothing else is in flight");
+        context.worker.state.stats.gateway_remote.add(1);
+
+        let part = &mut request.parts[id.part];
+        let upstream = match (request.kind, &mut self.watch, &self.exec_upstream) {
+            (RequestKind::Watch, Some(watch), _) => &*watch
+                .upstream
+                .get_or_insert_with(|| context.upstreams.watcher(key)),
+            (RequestKind::ExecAfterWatch, _, Some(upstream)) => upstream,
+            _ => return self.send_blocking(context, key, part),
+        };
+        part.send(&context.worker.hub, upstream, &self.notifier);
+    }
+
+    fn send_blocking(
         &mut self,
         context: &GatewayContext<'_>,
         key: UpstreamKey,
@@ -190,10 +193,6 @@ impl Pipeline {
         let Some(remote_block) = &mut self.remote_block else {
             return;
         };
-        if let Some(denied) = remote_block.denied_state() {
-            part.state = denied;
-            return;
-        }
 
         // An upstream to a former owner is dropped here, which also ends any wait there.
         let known = self

@@ -16,17 +16,16 @@ use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 
 use super::Pipeline;
+use super::retries::denial;
 use crate::context::GatewayContext;
 use crate::pending::{PartState, RequestKind, RequestPart};
 use crate::plan::RemoteBlockingCommand;
 use crate::remote_blocking::{RemoteBlock, RemoteWaiter};
-use crate::retry::denial;
 use larder_base::clock::UnixTime;
 use larder_command::core::link::PROVISIONAL;
 use larder_hub::cache::key_shapes::WAIT_MAX;
 use larder_hub::clients::blocked::UnblockReason;
 use larder_resp::error::Error;
-use larder_resp::reply::Proto;
 
 /// Pause before the first repetition. Each further one is twice as long, up to the maximum.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
@@ -57,7 +56,6 @@ impl Pipeline {
         &mut self,
         cx: &mut Context<'_>,
         context: &mut GatewayContext<'_>,
-        proto: Proto,
     ) -> bool {
         let is_last = self.pending.len() == 1 && !self.has_later_request;
         let Some(front) = self.pending.front_mut() else {
@@ -66,7 +64,7 @@ impl Pipeline {
 
         let may_wait = front.parts.iter().any(is_provisional) && !self.notifier.is_leaving.get();
         if front.asks_to_wait {
-            return may_wait && self.block_for_fill(context, proto);
+            return may_wait && self.block_for_fill(context);
         }
 
         // The client has not asked for a wait under GUARD, so that wait must not delay its later
@@ -79,7 +77,7 @@ impl Pipeline {
         context.worker.refresh_now();
         let now = context.worker.state.unix_time();
         // A later write must not run before the last repetition, which would return its value.
-        self.barrier = true;
+        context.order().drain();
 
         let repeated = front.parts.iter().filter(|part| is_provisional(part));
         let repeated_bytes: usize = repeated
@@ -118,17 +116,17 @@ impl Pipeline {
             // A part that has not waited has its reply from before the wait, and its keys may have
             // changed since. So the last repetition reads all parts.
             poll.has_ended = true;
-            self.repeat_read(context, proto, |_| true);
+            self.repeat_parts(context, |_| true);
         } else if poll.timer.as_mut().poll(cx).is_ready() {
             poll.pause = (2 * poll.pause).min(PAUSE_MAX);
             poll.timer = timer(poll.pause, poll.deadline.since(now));
-            self.repeat_read(context, proto, is_provisional);
+            self.repeat_parts(context, is_provisional);
         }
         true
     }
 
     /// Turns the first pending request into a blocking command. Returns false if it is none.
-    fn block_for_fill(&mut self, context: &mut GatewayContext<'_>, proto: Proto) -> bool {
+    fn block_for_fill(&mut self, context: &mut GatewayContext<'_>) -> bool {
         let Some(front) = self.pending.front_mut() else {
             return false;
         };
@@ -149,45 +147,8 @@ impl Pipeline {
             &context.session.client,
             command,
         )));
-        self.repeat_read(context, proto, is_provisional);
+        self.repeat_parts(context, is_provisional);
         true
-    }
-
-    /// Sends those parts of the first pending request again that `is_repeated` selects.
-    fn repeat_read(
-        &mut self,
-        context: &mut GatewayContext<'_>,
-        proto: Proto,
-        is_repeated: fn(&RequestPart) -> bool,
-    ) {
-        let Some(mut request) = self.pending.pop_front() else {
-            return;
-        };
-
-        let view = context.worker.hub.cluster.router.view();
-        for part in request.parts.iter_mut().filter(|part| is_repeated(part)) {
-            part.state = PartState::Unsent;
-            part.held_since = None;
-            if let Some(client) = &mut part.client {
-                client.is_repeating = true;
-            }
-            if !self.send_part(
-                context,
-                &view,
-                proto,
-                &mut request.kind,
-                request.writes,
-                part,
-            ) {
-                self.retry_unsent();
-            }
-        }
-
-        self.pending.push_front(request);
-        context.worker.hold_replies_without_lease(context.session);
-        // A part that has run on this node is done already, so no upstream will wake the connection
-        // for it.
-        self.notifier.wake();
     }
 }
 

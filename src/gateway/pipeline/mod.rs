@@ -1,8 +1,9 @@
 //! Pipeline of one gateway client: its forwarded requests, in order, and the replies that must wait
 //! behind them.
 //!
-//! `src/gateway/README.md` has the table of all rules of order: which request waits for what, why,
-//! and the function or field that enforces it.
+//! It decides nothing about their order. It tells the session's
+//! [`Order`](larder_cluster::gateway_order::Order) what happens, and does what that says, with the
+//! bytes, links and timers that it has. `src/gateway/README.md` has the rules.
 //!
 //! Bounds: `GATEWAY_PENDING_MAX` pending requests, and `gateway-hold-timeout` for retries. The
 //! buffered and expected replies are at most `client-output-high-watermark`, except for the first
@@ -11,9 +12,7 @@
 
 mod dedicated;
 mod fills;
-mod order;
 mod retries;
-mod room;
 mod send;
 mod wait;
 mod waves;
@@ -22,7 +21,6 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Waker};
 
 use bytes::Bytes;
@@ -35,6 +33,7 @@ use crate::context::GatewayContext;
 use crate::link::Caller;
 use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 use crate::pipeline::fills::FillPoll;
+use crate::pipeline::send::Permissions;
 use crate::plan::{
     GatewayPlan, MergeRule, OwnWrites, PlannedPart, RemoteBlockingCommand, plan, record_reads,
     remember_scripts,
@@ -43,9 +42,12 @@ use crate::pool::Watcher;
 use crate::remote_blocking::{DedicatedUpstream, RemoteBlock};
 use crate::transfer;
 use crate::upstream::Upstream;
-use larder_base::limits::{BACKPRESSURE_MAX_BYTES, GATEWAY_RETRY};
+use larder_base::limits::{
+    BACKPRESSURE_MAX_BYTES, GATEWAY_PENDING_MAX, GATEWAY_PENDING_MIN, GATEWAY_REPLY_ROOM_BYTES,
+    GATEWAY_RETRY,
+};
 use larder_base::slot::Slot;
-use larder_cluster::routing::VersionedView;
+use larder_cluster::gateway_order::{LinkId, PartId, Scope};
 use larder_cluster::slot_set::SlotSet;
 use larder_command::cluster::gateway::PartTarget;
 use larder_command::core::context::WorkerLocal;
@@ -53,9 +55,10 @@ use larder_command::core::session::{ReplyMode, Session};
 use larder_command::dispatch::run::feed_monitors_forwarded;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
+use larder_hub::cluster::counters::increment;
 use larder_resp::args::Args;
 use larder_resp::output::OutputMark;
-use larder_resp::reply::{Proto, Reply};
+use larder_resp::reply::Reply;
 
 /// Dedicated upstream that watches the session's keys.
 struct WatchUpstream {
@@ -70,30 +73,18 @@ struct WatchUpstream {
 /// Forwarded requests of one client. `src/gateway/README.md` has the rules of their order.
 pub struct Pipeline {
     notifier: Rc<ReplyNotifier>,
+    /// One for each request of the session's order.
     pending: VecDeque<PendingRequest>,
-    /// The kind of all pending requests; `None` if they may differ.
-    common_kind: Option<RequestKind>,
     /// Output after this position belongs behind the last pending request.
     mark: Option<OutputMark>,
-    /// The routing view by which requests are sent. It stays the same while any is pending, so that
-    /// the requests of a slot all go to one node.
-    view: Option<Rc<VersionedView>>,
     /// Bytes of local replies that wait, and their limit.
     deferred_bytes: usize,
     high_watermark_bytes: usize,
     /// See `Config::backpressure_bytes`.
     backpressure_bytes: usize,
-    /// Number of refusals and protocol version when the first pending request was sent.
-    refusal_acks: u64,
-    proto: Proto,
-    /// No request may start before all pending ones are done.
-    barrier: bool,
-    /// The next request waits in the connection's input.
-    stalled: bool,
-    /// Parts wait for earlier ones of their slot before they are sent again.
-    has_deferred: bool,
     /// The client caches the keys of the request that is being submitted.
     caches_keys: bool,
+    /// Ends the wait of the held parts.
     timer: Option<Pin<Box<Sleep>>>,
     fill_poll: Option<FillPoll>,
     /// The client has sent a request after the last pending one.
@@ -113,8 +104,6 @@ pub struct Pipeline {
     /// A wave has run on this node, which has since lost its lease or its slots. No reply may be
     /// sent.
     lease_expired: bool,
-    /// The request after the pending ones can get no reply, so the connection ends with theirs.
-    is_closing: bool,
     local_requests: u64,
 }
 
@@ -124,17 +113,10 @@ impl Pipeline {
         Self {
             notifier: ReplyNotifier::new(waker, Account::new(hub, client)),
             pending: VecDeque::new(),
-            common_kind: None,
             mark: None,
-            view: None,
             deferred_bytes: 0,
             high_watermark_bytes: 0,
             backpressure_bytes: BACKPRESSURE_MAX_BYTES,
-            refusal_acks: 0,
-            proto: Proto::Resp2,
-            barrier: false,
-            stalled: false,
-            has_deferred: false,
             caches_keys: false,
             timer: None,
             fill_poll: None,
@@ -147,7 +129,6 @@ impl Pipeline {
             dedicated: None,
             script_upstreams: SmallVec::new(),
             lease_expired: false,
-            is_closing: false,
             local_requests: 0,
         }
     }
@@ -174,17 +155,36 @@ impl Pipeline {
         !self.has_pending() && !self.is_blocked() && self.watch.is_none()
     }
 
-    /// Delays the next request until nothing is pending. Returns false if nothing is.
-    pub fn wait_until_drained(&mut self) -> bool {
-        let has_pending = self.has_pending();
-        self.barrier |= has_pending;
-        self.stalled |= has_pending;
-        has_pending
+    /// Whether the next request has arrived, and must wait.
+    #[inline]
+    pub fn is_stalled(&self, session: &Session) -> bool {
+        let order = session.forwarded.as_ref();
+        self.has_later_request
+            && order
+                .is_some_and(|order| !order.admits_next() || self.has_pending() && self.is_full())
     }
 
-    /// Whether the next request is delayed.
-    pub fn is_stalled(&self) -> bool {
-        self.stalled
+    /// Whether the limits for pending requests and their replies are reached.
+    fn is_full(&self) -> bool {
+        let requests = self.pending.len();
+        let notifier = &self.notifier;
+        let kept_bytes = self.deferred_bytes + notifier.buffered_bytes.get();
+        let expected_bytes = requests.saturating_mul(notifier.expected_reply_bytes.get());
+        let room_bytes = expected_bytes.max(requests * GATEWAY_REPLY_ROOM_BYTES);
+        // The size of a reply is unknown until it arrives, so the last condition uses an estimate.
+        // It allows some requests in any case, or a few large replies would end all pipelining.
+        requests >= GATEWAY_PENDING_MAX
+            || kept_bytes > self.high_watermark_bytes
+            || notifier.account.bytes().saturating_add(room_bytes) > self.backpressure_bytes
+            || requests >= GATEWAY_PENDING_MIN
+                && kept_bytes.saturating_add(expected_bytes) > self.high_watermark_bytes
+    }
+
+    /// Whether a part may be sent again soon, so that the end of the client's input matters.
+    #[inline]
+    pub fn has_retries(&self, session: &Session) -> bool {
+        let order = session.forwarded.as_ref();
+        self.notifier.has_failures.get() || order.is_some_and(|order| order.has_met_outage())
     }
 
     /// Whether the connection must close without a further reply.
@@ -195,7 +195,6 @@ impl Pipeline {
     /// Starts a batch of requests. While others are pending, its output is kept back. `pause_bytes`
     /// is `client-output-high-watermark`.
     pub fn begin_batch(&mut self, worker: &WorkerLocal, reply: &Reply, pause_bytes: u64) {
-        let hub = &worker.hub;
         self.backpressure_bytes = worker.state.config().backpressure_bytes();
         self.high_watermark_bytes = if pause_bytes == 0 {
             usize::MAX
@@ -205,26 +204,15 @@ impl Pipeline {
 
         if self.has_pending() {
             self.mark = Some(reply.mark());
-            // After a new table or a refusal, a pending request may have to be sent again, and a
-            // new one could overtake it. Another thread may install a table right after this check,
-            // so the batch keeps the view of the pending requests.
-            self.barrier |= hub.cluster.router.view_version() != self.view_version()
-                || refusal_acks(hub) != self.refusal_acks;
-        } else {
-            self.view = None;
         }
     }
 
     /// Whether the next request must wait to preserve the order, or because too many are pending.
     /// Call it for each request.
     #[inline]
-    pub fn must_wait(&mut self) -> bool {
+    pub fn must_wait(&mut self, session: &Session) -> bool {
         self.has_later_request = true;
-        // A part may fail within a batch, for example on a link that is closed. The link may be
-        // open again for the next request, which would then overtake the part's retry.
-        self.stalled = self.barrier
-            || self.has_pending() && (self.notifier.has_failures.get() || self.is_full());
-        self.stalled
+        self.is_stalled(session)
     }
 
     /// Counts a request that ran on this node.
@@ -259,9 +247,7 @@ impl Pipeline {
         raw: Option<&[u8]>,
         slot: Option<Slot>,
     ) -> bool {
-        debug_assert!(!self.barrier, "`must_wait` has let the request pass");
-
-        let view = self.current_view(context.worker);
+        let view = context.view();
         let plan = plan(
             &view,
             &mut context.worker.state,
@@ -269,22 +255,12 @@ impl Pipeline {
             args,
             slot,
         );
-        let kind = self.kind_in_order(&plan);
-
-        // Each protocol version has upstreams of its own, and there is no order between two
-        // upstreams.
-        let must_be_first =
-            plan.is_exclusive() || reply.proto() != self.proto || self.would_overtake(&plan, kind);
-        if must_be_first && self.wait_until_drained() {
-            return false;
-        }
-        if !self.has_room(context, &view, reply.proto(), &plan, kind) {
-            self.stall_until_retry();
+        if !context.order().make_way(plan.scope()) {
             return false;
         }
 
         // A request that must wait is submitted again later. So all that may happen only once
-        // follows the checks above.
+        // follows the check above.
         let is_suppressed = context.session.reply_mode != ReplyMode::On;
         let mark = reply.mark();
         let before = self.pending.len();
@@ -297,7 +273,7 @@ impl Pipeline {
             feed_monitors_forwarded(context.worker, context.session, args);
         }
 
-        self.start(context, reply, plan, kind, args, raw);
+        self.start(context, reply, plan, args, raw);
 
         // CLIENT CACHING holds for the next command, or for the whole of a transaction.
         if context.session.transaction.is_none() {
@@ -327,15 +303,20 @@ impl Pipeline {
         context: &mut GatewayContext<'_>,
         reply: &mut Reply,
         plan: GatewayPlan,
-        kind: RequestKind,
         args: Args<'_>,
         raw: Option<&[u8]>,
     ) {
-        let is_exclusive = plan.is_exclusive();
-        assert!(
-            !is_exclusive || self.pending.is_empty(),
-            "an exclusive request starts when all others are done"
-        );
+        let scope = plan.scope();
+        let mut kind = RequestKind::of_plan(&plan);
+        // The reply to a read behind a pending write waits for that write anyway. On the upstream
+        // for writes, the read can follow a write of its slot at once, and a later write can follow
+        // the read.
+        if kind == RequestKind::Read
+            && context.order().has_writes()
+            && self.pending.iter().any(|other| other.writes)
+        {
+            kind = RequestKind::Write;
+        }
 
         match plan {
             GatewayPlan::Forward {
@@ -354,23 +335,19 @@ impl Pipeline {
                     part.caller = Some(Caller::of(context.session, &mut self.caller));
                 }
 
-                let request = PendingRequest::single(kind, part, writes);
-                self.send_request(
-                    context,
-                    reply,
-                    PendingRequest {
-                        asks_to_wait,
-                        ..request
-                    },
-                );
+                let mut request = PendingRequest::single(kind, part, writes);
+                request.asks_to_wait = asks_to_wait;
+                self.enqueue(context, reply, scope, request);
 
                 // The request may turn into a blocking command, which must be the only pending one.
-                self.barrier |= asks_to_wait;
+                if asks_to_wait {
+                    context.order().drain();
+                }
             }
             GatewayPlan::Split {
                 merge_rule: MergeRule::FewestReplicas,
                 ..
-            } if self.take_lost_writes(context) => {
+            } if wait::take_lost_writes(context) => {
                 reply.integer(0);
             }
             GatewayPlan::Split {
@@ -379,12 +356,8 @@ impl Pipeline {
                 writes,
             } => {
                 let parts = parts.into_iter().map(RequestPart::from).collect();
-                self.send_request(
-                    context,
-                    reply,
-                    PendingRequest::new(kind, parts, merge_rule, writes),
-                );
-                self.barrier |= is_exclusive;
+                let request = PendingRequest::new(kind, parts, merge_rule, writes);
+                self.enqueue(context, reply, scope, request);
             }
             GatewayPlan::Cover {
                 mut coverage,
@@ -393,19 +366,12 @@ impl Pipeline {
                 ..
             } => {
                 coverage.began = Some(context.worker.state.unix_time());
-                let parts = coverage.begin_round(&self.current_view(context.worker));
+                let parts = coverage.begin_round(&context.view());
                 let parts = parts.into_iter().map(RequestPart::from).collect();
 
-                let request = PendingRequest::new(kind, parts, merge_rule, writes);
-                self.send_request(
-                    context,
-                    reply,
-                    PendingRequest {
-                        coverage: Some(coverage),
-                        ..request
-                    },
-                );
-                self.barrier = true;
+                let mut request = PendingRequest::new(kind, parts, merge_rule, writes);
+                request.coverage = Some(coverage);
+                self.enqueue(context, reply, scope, request);
             }
             GatewayPlan::Block {
                 slot,
@@ -433,8 +399,18 @@ impl Pipeline {
                     RequestPart::new(PartTarget::Slot(command.source_slot()), Bytes::new(), 1);
                 part.state =
                     PartState::Sent(transfer::start(context.upstreams, &self.notifier, command));
-                self.enqueue(context, reply, PendingRequest::single(kind, part, true));
-                self.barrier = true;
+                wait::record_part(
+                    context.session,
+                    &part,
+                    context.worker.hub.cluster.router.view().table.version,
+                );
+                self.push(
+                    context,
+                    reply,
+                    scope,
+                    PendingRequest::single(kind, part, true),
+                );
+                context.order().start(PartId::default(), LinkId::NONE);
             }
             GatewayPlan::Refused(error) => {
                 reply.error(&error);
@@ -442,59 +418,68 @@ impl Pipeline {
         }
     }
 
-    /// Sends the parts of a request and adds it to the pending ones.
-    fn send_request(
+    /// Adds a request to the pending ones, and starts its parts.
+    #[inline]
+    fn enqueue(
         &mut self,
         context: &mut GatewayContext<'_>,
         reply: &mut Reply,
+        scope: Scope,
+        mut request: PendingRequest,
+    ) {
+        // A write may have waited behind those of clients that have left. If the slot's owner has
+        // failed in that time, the outage has delayed this write, too.
+        let has_met_outage = context.view_before_wait.is_some_and(|before| {
+            let view = context.worker.hub.cluster.router.view();
+            let mut owners = request
+                .parts
+                .iter()
+                .filter_map(|part| part.target.member(before));
+            owners.any(|owner| view.table.lists_as_dead(owner.process()))
+        });
+
+        self.label_parts(context, &mut request);
+        self.push(context, reply, scope, request);
+        if has_met_outage {
+            context.order().meet_outage();
+        }
+        self.start_parts(context, Permissions::Checked);
+    }
+
+    #[inline]
+    fn push(
+        &mut self,
+        context: &mut GatewayContext<'_>,
+        reply: &mut Reply,
+        scope: Scope,
         mut request: PendingRequest,
     ) {
         // Merging copies the replies, and the room of the client must allow for that.
         if request.merge != MergeRule::AsIs {
             self.notifier.copies_replies.set(true);
         }
-        self.send_parts(context, reply.proto(), &mut request);
-        self.enqueue(context, reply, request);
-    }
-
-    fn enqueue(
-        &mut self,
-        context: &mut GatewayContext<'_>,
-        reply: &mut Reply,
-        mut request: PendingRequest,
-    ) {
-        request.suppress_reply = context.session.reply_mode != ReplyMode::On;
         if request.writes {
             self.notifier.has_writes.set(true);
-            self.record_write(context.session, &request);
-            if let Some(gateway) = context.session.gateway_mut() {
-                gateway.has_pending_writes = true;
-            }
         }
-
         request.charge_parts(&self.notifier.account, self.later_waves.iter().flatten());
+        request.suppress_reply = context.session.reply_mode != ReplyMode::On;
+        request.proto = reply.proto();
         request.deferred_output = Reply::new(reply.proto());
 
         // The output so far belongs behind the previous request, so it is moved before this one
         // becomes the last.
         self.defer_output(reply);
-
-        // These values show whether anything has changed since a pending request was sent. Any
-        // change after the oldest one may concern that one, so later requests leave them as they
-        // are.
-        if self.pending.is_empty() {
-            self.refusal_acks = refusal_acks(&context.worker.hub);
-            self.proto = reply.proto();
-            if let Some(gateway) = context.session.gateway_mut() {
-                gateway.pending_remote_view = self.view_version();
-            }
-        }
-
-        let is_common = self.pending.is_empty() || self.common_kind == Some(request.kind);
-        self.common_kind = is_common.then_some(request.kind);
-        self.pending.push_back(request);
-        self.has_later_request = false;
         self.mark = Some(reply.mark());
+        self.has_later_request = false;
+
+        let order = context.order();
+        order.set_client_left(self.notifier.is_leaving.get());
+        order.submit(
+            scope,
+            request.writes,
+            request.parts.iter().map(RequestPart::slot),
+        );
+        self.pending.push_back(request);
     }
 
     /// Moves the messages for the client behind the last pending request. So an invalidation never
@@ -532,88 +517,42 @@ impl Pipeline {
         }
     }
 
-    /// Writes the replies that are next in order, and retries failed parts.
+    /// Writes the replies that are next in order, and starts the parts that have waited.
     pub fn collect_replies(
         &mut self,
         cx: &mut Context<'_>,
         context: &mut GatewayContext<'_>,
         out: &mut Reply,
     ) {
-        let fired = self
-            .timer
-            .as_mut()
-            .is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
-        if fired {
-            self.timer = None;
-            self.stalled = false;
+        if !self.has_pending() {
+            return;
         }
 
+        context
+            .order()
+            .set_client_left(self.notifier.is_leaving.get());
+        let fired = self
+            .timer
+            .take_if(|timer| timer.as_mut().poll(cx).is_ready())
+            .is_some();
+        if fired {
+            context.order().retry_held();
+        }
         if let Some(remote_block) = &mut self.remote_block {
             remote_block.check_permission(context);
         }
-        if self.has_pending() && (self.notifier.has_failures.take() || fired || self.has_deferred) {
-            self.retry_or_fail(context, out.proto(), fired);
-        }
 
-        // Only the first request may reply, and it stays first until its last round, wave or
-        // repetition.
-        while let Some(front) = self.pending.front_mut() {
-            if !front.collect_replies() {
+        loop {
+            // While all is well, only the outcomes of the first request matter.
+            if self.notifier.has_failures.take() || context.order().has_waiting() {
+                context.worker.refresh_now();
+                self.take_outcomes(context, usize::MAX);
+                self.start_parts(context, Permissions::Outdated);
+                context.worker.hold_replies_without_lease(context.session);
+            }
+            if !self.write_replies(cx, context, out) {
                 break;
             }
-            if front.has_misleading_error() {
-                self.close_at_first(&context.worker.hub);
-                break;
-            }
-
-            if self
-                .dedicated
-                .as_ref()
-                .is_some_and(|dedicated| dedicated.take_reserved(front, &self.notifier))
-            {
-                break;
-            }
-            if front.begin_next_round(
-                context.worker,
-                &context.session.client,
-                &self.notifier.account,
-            ) {
-                self.schedule_retry();
-                break;
-            }
-
-            if self.wave_awaits_replicas(context) {
-                break;
-            }
-            if self.send_next_wave(context, out.proto()) {
-                continue;
-            }
-            if self.awaits_fill(cx, context, out.proto()) {
-                break;
-            }
-
-            self.fill_poll = None;
-            let Some(mut done) = self.pending.pop_front() else {
-                break;
-            };
-            if let Some(remote_block) = &self.remote_block {
-                remote_block.report_denial(&mut done);
-            }
-
-            // A flush or purge goes on without its client. But a client that leaves during an
-            // outage may have written again on a new connection, and the requests behind the flush
-            // could undo that.
-            if done
-                .coverage
-                .as_ref()
-                .is_some_and(|coverage| coverage.has_met_outage)
-            {
-                self.is_closing |= self.notifier.is_leaving.get();
-            }
-
-            self.deferred_bytes -= done.deferred_output.pending_bytes();
-            done.write_reply(&mut context.worker.state.rng, out);
-            self.stalled = self.barrier;
         }
 
         if let Some(remote_block) = &mut self.remote_block
@@ -624,41 +563,125 @@ impl Pipeline {
             self.schedule_retry();
         }
 
-        if self.pending.is_empty() {
-            self.barrier = false;
-            self.has_deferred = false;
+        if !self.has_pending() {
             self.notifier.reset();
             self.script_upstreams.clear();
-            if let Some(gateway) = context.session.gateway_mut() {
-                gateway.forget_pending();
-            }
+            self.timer = None;
             self.remote_block = None;
             self.exec_upstream = None;
+        }
+    }
 
-            // A request that has found no room in an upstream has set the timer. Other clients fill
-            // that upstream, too, so the request stays stalled until the timer fires.
-            if self.timer.is_none() {
-                self.stalled = false;
+    /// Lets the first requests reply. One stays first until its last round, wave or repetition.
+    /// Returns whether it has begun such a step, whose parts have yet to start.
+    fn write_replies(
+        &mut self,
+        cx: &mut Context<'_>,
+        context: &mut GatewayContext<'_>,
+        out: &mut Reply,
+    ) -> bool {
+        loop {
+            self.take_outcomes(context, 1);
+            let Some(first) = self
+                .pending
+                .front_mut()
+                .filter(|_| context.order().may_reply())
+            else {
+                return false;
+            };
+
+            if let Some(dedicated) = &self.dedicated
+                && dedicated.take_reserved(context.order(), first, &self.notifier)
+            {
+                return false;
+            }
+            if first.remove_skipped() {
+                self.repeat_parts(context, |_| true);
+                return true;
+            }
+            if self.begins_next_round(context) || self.wave_awaits_replicas(context) {
+                return false;
+            }
+            if self.send_next_wave(context) {
+                continue;
+            }
+            if self.awaits_fill(cx, context) {
+                return context.order().has_waiting();
+            }
+
+            self.fill_poll = None;
+            context.order().pop();
+            let Some(mut done) = self.pending.pop_front() else {
+                return false;
+            };
+            if let Some(remote_block) = &self.remote_block {
+                remote_block.report_denial(&mut done);
+            }
+            self.deferred_bytes -= done.deferred_output.pending_bytes();
+            done.write_reply(&mut context.worker.state.rng, out);
+            if !self.has_pending() {
+                return false;
             }
         }
     }
 
-    fn current_view(&mut self, worker: &mut WorkerLocal) -> Rc<VersionedView> {
-        let router = &worker.hub.cluster.router;
-        Rc::clone(
-            self.view
-                .get_or_insert_with(|| Rc::clone(worker.state.routing.current(router))),
-        )
-    }
+    /// Whether the first request is a command on all slots, and some are missing. It asks for them
+    /// after a pause.
+    fn begins_next_round(&mut self, context: &mut GatewayContext<'_>) -> bool {
+        let first = &mut self.pending[0];
+        if !first.begin_next_round(
+            context.worker,
+            &context.session.client,
+            &self.notifier.account,
+        ) {
+            return false;
+        }
 
-    /// The version of the view by which the pending requests were sent.
-    fn view_version(&self) -> u64 {
-        self.view.as_ref().map_or(0, |view| view.version)
-    }
-
-    fn stall_until_retry(&mut self) {
-        self.stalled = true;
+        let order = context.order();
+        if first
+            .coverage
+            .as_ref()
+            .is_some_and(|coverage| coverage.has_met_outage)
+        {
+            order.meet_outage();
+        }
+        for (part, each) in first.parts.iter().enumerate() {
+            order.reopen(part, each.slot());
+            order.postpone(PartId { request: 0, part });
+        }
         self.schedule_retry();
+        true
+    }
+
+    /// Lets those parts of the only pending request run again that `is_repeated` selects.
+    fn repeat_parts(
+        &mut self,
+        context: &mut GatewayContext<'_>,
+        is_repeated: fn(&RequestPart) -> bool,
+    ) {
+        for (at, part) in self.pending[0].parts.iter_mut().enumerate() {
+            if is_repeated(part) {
+                context.order().reopen(at, part.slot());
+                part.state = PartState::Unsent;
+                part.held_since = None;
+                if let Some(client) = &mut part.client {
+                    client.is_repeating = true;
+                }
+            }
+        }
+    }
+
+    /// Drops the requests that the order has dropped, and sets the timer for its held parts.
+    #[inline]
+    fn follow_order(&mut self, context: &mut GatewayContext<'_>) {
+        let kept = context.order().len();
+        if kept < self.pending.len() {
+            increment(&context.worker.hub.cluster.gateway.errors);
+            self.pending.truncate(kept);
+        }
+        if context.order().has_held() {
+            self.schedule_retry();
+        }
     }
 
     fn schedule_retry(&mut self) {
@@ -668,11 +691,6 @@ impl Pipeline {
             self.notifier.wake();
         }
     }
-}
-
-/// Number of refusals by other nodes. It changes when a pending request may have been refused.
-fn refusal_acks(hub: &Hub) -> u64 {
-    hub.cluster.gateway_refusal_acks.load(Ordering::Relaxed)
 }
 
 fn encode(args: Args<'_>) -> Bytes {

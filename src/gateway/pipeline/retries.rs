@@ -1,191 +1,165 @@
-//! Failed parts of the pending requests: retries them in order, fails them, or closes the
-//! connection.
+//! Tells the order how each attempt has ended, and does what it decides about a failed one.
 
-use std::collections::VecDeque;
 use std::mem;
 use std::time::Duration;
 
 use super::Pipeline;
-use super::wait::record_part;
+use crate::account::PartReply;
 use crate::call::CallOutcome;
 use crate::context::GatewayContext;
-use crate::failure::RequestClass;
 use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 use crate::plan::MergeRule;
-use crate::retry::{MustClose, RetryPolicy, classify, denial, refuse, skip_absent_nodes};
+use larder_base::limits::GATEWAY_REDIRECTS_MAX;
 use larder_base::rng::Rng;
-use larder_cluster::routing::RoutingView;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster::gateway_order::failure::{Action, Failure, KeyUse};
+use larder_cluster::gateway_order::{Ending, Order, PartId};
+use larder_command::acl;
+use larder_command::acl::check::AclRequest;
+use larder_command::cluster::gateway::Hold;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::link::Refusal;
 use larder_hub::Hub;
 use larder_hub::cluster::counters::increment;
+use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
 
 /// A blocking command that fails this long after it was sent has been blocked at its node.
 const BLOCKED_MIN: Duration = Duration::from_millis(500);
 
-/// What the earlier parts mean for the next one, in one pass over the pending requests.
-#[derive(Default)]
-struct EarlierParts {
-    /// The slots that have a part without a reply.
-    unfinished: SlotSet,
-    /// Those of them with a part that no other may follow yet.
-    blocked: SlotSet,
-}
-
 impl Pipeline {
-    /// Whether the connection must execute nothing more, and close when it has sent the replies
-    /// that it has.
-    pub fn must_close(&self) -> bool {
-        self.is_closing && self.pending.is_empty()
-    }
-
-    /// Whether a request may be sent again soon.
-    #[inline]
-    pub fn has_retries(&self) -> bool {
-        self.timer.is_some() || self.notifier.has_failures.get()
-    }
-
-    /// Writes the replies that have arrived, for a client that moves to another thread. If one is
-    /// missing, the connection [must close](Self::must_close).
-    pub fn abandon(&mut self, hub: &Hub, rng: &mut Rng, out: &mut Reply) {
+    /// Takes the outcomes that have arrived for this many of the first pending requests.
+    pub(super) fn take_outcomes(&mut self, context: &mut GatewayContext<'_>, requests: usize) {
         let mut pending = mem::take(&mut self.pending);
-        if let Some(at) = pending
-            .iter_mut()
-            .position(|request| !request.collect_replies() || request.has_misleading_error())
-        {
-            self.close_at(hub, &mut pending, at);
-        }
-        for request in pending {
-            request.write_reply(rng, out);
-        }
-    }
-
-    /// Drops all pending requests, and lets the connection close in place of their replies.
-    #[cold]
-    pub(super) fn close_at_first(&mut self, hub: &Hub) {
-        let mut pending = mem::take(&mut self.pending);
-        self.close_at(hub, &mut pending, 0);
-    }
-
-    /// Drops a request and all later ones. The connection closes after the replies to the earlier
-    /// ones.
-    fn close_at(&mut self, hub: &Hub, pending: &mut VecDeque<PendingRequest>, at: usize) {
-        increment(&hub.cluster.gateway.errors);
-        // A dropped write may have run, and the repetition of an earlier write could undo it. So
-        // the connection closes before the first write that is still being repeated.
-        let is_repeated = |part: &RequestPart| part.may_have_written && part.reply().is_none();
-        let repeated = pending
-            .iter()
-            .take(at)
-            .position(|request| request.parts.iter().any(is_repeated));
-        pending.truncate(repeated.unwrap_or(at));
-        self.is_closing = true;
-    }
-
-    /// Handles failed parts in order: fails them or sends them again, at once after a redirect,
-    /// otherwise after `GATEWAY_RETRY`.
-    pub(super) fn retry_or_fail(
-        &mut self,
-        context: &mut GatewayContext<'_>,
-        proto: Proto,
-        fired: bool,
-    ) {
-        context.worker.refresh_now();
-        let view = context.worker.hub.cluster.router.view();
-        let mut retry_later = false;
-        let mut failed_slots = SlotSet::default();
-        let mut pending = mem::take(&mut self.pending);
-
-        // `classify` reads the outcomes of all calls, and the loop below takes them out. So it
-        // comes first.
-        let classes = classify(
-            pending.iter(),
-            context.worker.state.config().cluster_write_acks,
-        );
-        'requests: for (at, class) in classes.into_iter().enumerate() {
-            let request = &mut pending[at];
-            // On a closing connection, the requests behind this one were dropped. They may have
-            // run, but `classify` no longer sees them, so it cannot rule out a conflict.
-            let class = if self.is_closing && request.coverage.is_none() {
-                RequestClass::Unrepeatable
-            } else {
-                class
-            };
-            let policy = RetryPolicy {
-                view: &view,
-                proto,
-                kind: request.kind,
-                class,
-            };
-
-            for part in &mut request.parts {
-                let mut waits_for_script = false;
-                let outcome = match &part.state {
-                    PartState::Done(_) => continue,
-                    // The part waits for an earlier one of its slot. If that one has just failed
-                    // for good, the same cause may end this one, so it is judged in this pass, too.
-                    PartState::Deferred
-                        if !part.slot().is_some_and(|slot| failed_slots.contains(slot)) =>
-                    {
-                        continue;
-                    }
-                    PartState::Unsent | PartState::Deferred => CallOutcome::Unsent,
-                    PartState::Sent(call) => call.take(),
+        'requests: for (at, request) in pending.iter_mut().take(requests).enumerate() {
+            for part in 0..request.parts.len() {
+                let id = PartId { request: at, part };
+                let PartState::Sent(call) = &request.parts[part].state else {
+                    continue;
                 };
-
-                part.state = match outcome {
+                match call.take() {
                     CallOutcome::Pending => continue,
-                    CallOutcome::Reply(reply) => PartState::Done(reply),
-                    outcome => {
-                        waits_for_script =
-                            matches!(outcome, CallOutcome::Refused(Refusal::SlotBusy));
-                        if waits_for_script {
-                            // A script holds the slot. The retry waits for it at the other node,
-                            // which it must not do on a shared upstream.
-                            request.kind = RequestKind::Script;
-                        }
-
-                        self.record_failure(request.kind, part, &outcome, context.worker);
-                        let Ok(state) = policy.decide(context.worker, part, &outcome) else {
-                            self.close_at(&context.worker.hub, &mut pending, at);
-                            break 'requests;
-                        };
-                        if matches!(state, PartState::Done(_))
-                            && let Some(slot) = part.slot()
-                        {
-                            failed_slots.insert(slot);
-                        }
-                        state
-                    }
-                };
-
-                retry_later |= matches!(part.state, PartState::Unsent)
-                    && part.moved_to.is_none()
-                    && !waits_for_script;
+                    CallOutcome::Reply(reply) => finish_part(context.order(), id, request, reply),
+                    outcome => self.fail_part(context, id, request, &outcome),
+                }
+                if at >= context.order().len() {
+                    break 'requests;
+                }
             }
-
-            // A client that leaves during an outage has probably timed out, and a late write could
-            // undo a newer one of its next connection. Without an outage, it may have closed its
-            // side only because it has nothing more to send, so `is_held` is false then.
-            if self.notifier.is_leaving.get() && request.is_held() {
-                self.close_at(&context.worker.hub, &mut pending, at);
-                break;
-            }
-            skip_absent_nodes(&view, request);
-        }
-
-        // A new request could overtake one that is sent again.
-        self.barrier = true;
-        if retry_later && !fired {
-            self.schedule_retry();
-        } else {
-            self.resend(context, &view, proto, &mut pending);
         }
 
         self.pending = pending;
-        context.worker.hold_replies_without_lease(context.session);
+        self.follow_order(context);
+    }
+
+    /// Writes the replies that have arrived, for a client that moves to another thread. Returns
+    /// false if one is missing, so that the connection must close.
+    pub fn abandon(self, mut order: Order, hub: &Hub, rng: &mut Rng, out: &mut Reply) -> bool {
+        for mut request in self.pending {
+            for part in 0..request.parts.len() {
+                if let PartState::Sent(call) = &request.parts[part].state
+                    && !order.is_empty()
+                    && let Some(reply) = call.take_reply()
+                {
+                    finish_part(&mut order, PartId { request: 0, part }, &mut request, reply);
+                }
+            }
+            if !order.may_reply() || request.parts.iter().any(RequestPart::is_skipped) {
+                increment(&hub.cluster.gateway.errors);
+                return false;
+            }
+            order.pop();
+            request.write_reply(rng, out);
+        }
+        !order.must_close()
+    }
+
+    /// Handles an attempt without an ordinary reply.
+    #[cold]
+    pub(super) fn fail_part(
+        &mut self,
+        context: &mut GatewayContext<'_>,
+        id: PartId,
+        request: &mut PendingRequest,
+        outcome: &CallOutcome,
+    ) {
+        let part = &request.parts[id.part];
+        let failure = match *outcome {
+            // Nodes with different tables may name each other. After too many redirects the part is
+            // held like any other.
+            CallOutcome::Refused(Refusal::Moved(owner))
+                if part.redirects < GATEWAY_REDIRECTS_MAX =>
+            {
+                Failure::Moved(owner)
+            }
+            CallOutcome::Refused(Refusal::SlotBusy) => Failure::Busy,
+            CallOutcome::Lost => Failure::Lost,
+            CallOutcome::MayStillRun => Failure::MayStillRun,
+            _ => Failure::NotServed,
+        };
+        let class = request.class_of(part, context.worker.state.config().cluster_write_acks);
+        let keys = if failure.is_unknown() {
+            part.key_use(request.writes)
+        } else {
+            KeyUse::default()
+        };
+
+        let part = &mut request.parts[id.part];
+        let was_sent = matches!(
+            mem::replace(&mut part.state, PartState::Unsent),
+            PartState::Sent(_)
+        );
+        let has_link_failed = was_sent && !matches!(outcome, CallOutcome::Refused(_));
+        if has_link_failed || matches!(outcome, CallOutcome::Refused(Refusal::ClusterDown)) {
+            context.order().meet_outage();
+        }
+        part.has_failed = true;
+        part.moved_to = None;
+        self.record_failure(request.kind, part, outcome, context.worker);
+
+        match context.order().fail(id, failure, class, keys) {
+            Action::Close => {}
+            Action::AbortTransaction => {
+                let null: &[u8] = if request.proto == Proto::Resp3 {
+                    b"_\r\n"
+                } else {
+                    b"*-1\r\n"
+                };
+                part.state = PartState::Done(PartReply::short(null));
+            }
+            Action::AwaitScript => {
+                // The owner has answered, so `gateway-hold-timeout` does not apply. If the script
+                // takes too long, the owner itself ends the wait with an error.
+                part.meets_script = true;
+                part.held_since = None;
+            }
+            Action::Redirect(owner) => {
+                // An owner that is no member here yet gets the part when this node has the next
+                // table.
+                part.moved_to = context
+                    .view()
+                    .table
+                    .member(owner)
+                    .map(|member| member.peer_address);
+                if part.moved_to.is_none() {
+                    context.order().postpone(id);
+                }
+                // The part may wait long behind earlier ones of its slot, and the slot may move
+                // again in that time. That wait is no outage, so the next failure begins a new
+                // hold.
+                part.held_since = None;
+                part.redirects += 1;
+            }
+            // `Coverage::end_round` takes this error for no answer, and asks for the slots again.
+            Action::NextRound => part.state = PartState::failed(&Error::ClusterDown),
+            Action::Hold => {
+                // An ordinary request is answered at once, so its time in a silent link belongs to
+                // the outage.
+                if has_link_failed && request.kind.is_shared() && !part.meets_script {
+                    part.held_since = part.held_since.or(part.tried_at);
+                }
+                hold(context, id, request);
+            }
+        }
     }
 
     /// Updates the state of watched keys and blocking commands after a failure.
@@ -223,98 +197,84 @@ impl Pipeline {
             _ => {}
         }
     }
+}
 
-    /// Sends parts again. The first one of a slot goes alone, and the others follow together when
-    /// it is done.
-    fn resend(
-        &mut self,
-        context: &mut GatewayContext<'_>,
-        view: &RoutingView,
-        proto: Proto,
-        pending: &mut VecDeque<PendingRequest>,
-    ) {
-        let mut earlier = EarlierParts::default();
-        self.has_deferred = false;
-        for at in 0..pending.len() {
-            if self
-                .resend_parts(context, view, proto, &mut pending[at], &mut earlier)
-                .is_err()
-            {
-                return self.close_at(&context.worker.hub, pending, at);
-            }
+/// Ends a held part if its deadline has passed, or if its request can do without its node.
+fn hold(context: &mut GatewayContext<'_>, id: PartId, request: &mut PendingRequest) {
+    let view = context.view();
+    let is_absent = |part: &RequestPart| {
+        part.slot().is_none()
+            && !part
+                .target
+                .member(&view)
+                .is_some_and(|member| member.is_present())
+    };
+    if is_absent(&request.parts[id.part]) {
+        // The node may have failed with writes that its replicas lack, so WAIT counts no replica
+        // for it.
+        if request.merge == MergeRule::FewestReplicas {
+            return finish_part(context.order(), id, request, PartReply::short(":0\r\n"));
+        }
+        if !request.parts.iter().all(is_absent) {
+            request.parts[id.part].state = PartState::Skipped;
+            return context.order().finish(id, Ending::Result);
         }
     }
 
-    /// Sends the unsent parts of a request, as far as the `earlier` ones allow, and adds them to
-    /// those.
-    fn resend_parts(
-        &mut self,
-        context: &mut GatewayContext<'_>,
-        view: &RoutingView,
-        proto: Proto,
-        request: &mut PendingRequest,
-        earlier: &mut EarlierParts,
-    ) -> Result<(), MustClose> {
-        for part in &mut request.parts {
-            let slot = part.slot();
-            // Deferred parts of a slot that have no redirect and a shared kind all take the same
-            // upstream in this pass. That keeps their order, so they need not wait for each other's
-            // replies.
-            let goes_with_others = matches!(part.state, PartState::Deferred)
-                && part.moved_to.is_none()
-                && request.kind.is_shared();
-            let awaited = if goes_with_others {
-                &earlier.blocked
-            } else {
-                &earlier.unfinished
-            };
-
-            if matches!(part.state, PartState::Unsent | PartState::Deferred) {
-                // The earlier part may be refused again, or be on its way to another node. This one
-                // would then run before it.
-                if let Some(slot) = slot
-                    && awaited.contains(slot)
-                {
-                    earlier.blocked.insert(slot);
-                    part.state = PartState::Deferred;
-                    self.has_deferred = true;
-                    continue;
-                }
-
-                // For RANDOMKEY, the gateway adds a DBSIZE, for which the user needs no permission.
-                let is_own = request.merge == MergeRule::RandomKey && part.requests > 1;
-                if !is_own && let Some(error) = denial(context, part) {
-                    part.state = refuse(part, &error)?;
-                    continue;
-                }
-
-                part.state = PartState::Unsent;
-                increment(&context.worker.hub.cluster.gateway.retries);
-                if !self.send_part(
-                    context,
-                    view,
-                    proto,
-                    &mut request.kind,
-                    request.writes,
-                    part,
-                ) {
-                    self.schedule_retry();
-                } else if request.writes {
-                    record_part(context.session, part, view.table.version);
-                }
-            }
-
-            if let Some(slot) = slot
-                && !matches!(part.state, PartState::Done(_))
-            {
-                earlier.unfinished.insert(slot);
-                let is_on_its_way =
-                    matches!(&part.state, PartState::Sent(call) if call.is_pending());
-                if !goes_with_others || !is_on_its_way {
-                    earlier.blocked.insert(slot);
-                }
-            }
-        }
-        Ok(())
+    let hub = &context.worker.hub;
+    let now = hub.run_time();
+    let part = &mut request.parts[id.part];
+    let hold = Hold {
+        target: part.target,
+        since: *part.held_since.get_or_insert(now),
+    };
+    if let Err(error) = hold.check_and_count(hub, now) {
+        refuse_part(context, id, request, &error);
     }
+}
+
+/// Ends a part with the reply of its node.
+#[inline]
+pub(super) fn finish_part(
+    order: &mut Order,
+    id: PartId,
+    request: &mut PendingRequest,
+    reply: PartReply,
+) {
+    // What the first attempt of a blocking command has popped is lost whatever the reply, and its
+    // client must get the error of CLIENT UNBLOCK.
+    let is_error = reply.starts_with(b"-") && request.kind != RequestKind::Blocking;
+    request.parts[id.part].state = PartState::Done(reply);
+    order.finish(
+        id,
+        if is_error {
+            Ending::Error
+        } else {
+            Ending::Result
+        },
+    );
+}
+
+/// Ends a part with an error of the gateway.
+pub(super) fn refuse_part(
+    context: &mut GatewayContext<'_>,
+    id: PartId,
+    request: &mut PendingRequest,
+    error: &Error,
+) {
+    request.parts[id.part].state = PartState::failed(error);
+    context.order().finish(id, Ending::Error);
+}
+
+/// The error for a part whose user has lost a permission during the wait. The other node cannot
+/// check that, because a link has no user.
+pub(super) fn denial(context: &mut GatewayContext<'_>, part: &RequestPart) -> Option<Error> {
+    if acl::check::is_unrestricted(&context.worker.state, context.session) {
+        return None;
+    }
+    let WorkerLocal { hub, state, .. } = &*context.worker;
+    part.find_in_commands(|command, args| {
+        let request = AclRequest::top_level(command, args);
+        acl::check::check(hub, state, context.session, request).err()
+    })
 }

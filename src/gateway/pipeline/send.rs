@@ -1,30 +1,41 @@
-//! Sends the parts of a request to their nodes, or runs them here.
+//! Starts the parts that the order lets start: sends them to their nodes, or runs them here.
 
+use std::mem;
+use std::net::SocketAddr;
 use std::rc::Rc;
 
 use super::Pipeline;
+use super::retries::{denial, finish_part, refuse_part};
+use super::wait::record_part;
+use crate::call::CallOutcome;
 use crate::context::GatewayContext;
 use crate::link::Caller;
 use crate::local::run_locally;
-use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::pending::{PendingRequest, RequestKind};
+use crate::plan::MergeRule;
 use crate::pool::UpstreamPool;
 use crate::script_sync::sync_needed;
 use crate::upstream::{Upstream, UpstreamKey};
+use larder_cluster::gateway_order::{LinkId, PartId};
 use larder_cluster::routing::RoutingView;
-use larder_command::core::link::LinkClient;
+use larder_command::core::link::{LinkClient, Refusal};
 use larder_hub::cache::rules::RuleReader;
-use larder_resp::reply::Proto;
+use larder_hub::cluster::counters::increment;
+
+/// Whether the permissions of a request's user were checked just now.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Permissions {
+    Checked,
+    Outdated,
+}
 
 impl Pipeline {
-    /// Sends the parts of a request that are not done.
-    pub(super) fn send_parts(
+    /// Adds to the parts that are not done what their node must know about the client.
+    pub(super) fn label_parts(
         &mut self,
         context: &mut GatewayContext<'_>,
-        proto: Proto,
         request: &mut PendingRequest,
     ) {
-        let view = self.current_view(context.worker);
-        let mut sent = true;
         let rules = context.worker.rules.current(&context.worker.hub.rules);
         let meets_fill_leases = request.asks_to_wait || rules.is_some_and(RuleReader::has_guard);
         let client = meets_fill_leases.then(|| LinkClient {
@@ -34,7 +45,6 @@ impl Pipeline {
         // GETLEASE takes a fill lease. It counts as a write and may be inside a transaction, so any
         // request that writes may take one.
         let may_take_fill_lease = meets_fill_leases || request.writes;
-        let first_kind = request.kind;
 
         for part in request
             .parts
@@ -45,156 +55,178 @@ impl Pipeline {
             part.user = may_take_fill_lease.then(|| Caller::of(context.session, &mut self.caller));
             part.is_cached = self.caches_keys;
 
-            // A write may have waited behind those of clients that have left. If the slot's owner
-            // has failed in that time, the outage has delayed this write, too. So it must be
-            // dropped if its client leaves.
-            part.has_met_outage |= context
-                .view_before_wait
-                .and_then(|before| part.target.member(before))
-                .is_some_and(|owner| view.table.lists_as_dead(owner.process()));
-
             // The audit log names the client of a flush or of a command for a whole node. A
             // transaction in a whole database may contain a flush.
             let may_be_logged = part
                 .slot()
                 .is_none_or(|slot| !slot.is_hash_slot() && part.requests > 1);
-            if first_kind == RequestKind::Script || may_be_logged {
+            if request.kind == RequestKind::Script || may_be_logged {
                 part.caller = Some(Caller::of(context.session, &mut self.caller));
             }
+        }
+    }
 
-            // If a script holds this part's slot, `send_part` changes the kind, so that the retry
-            // takes an upstream for scripts. The other parts must keep their upstream, or they
-            // could overtake the client's earlier requests for their slots.
-            let mut kind = first_kind;
-            sent &= self.send_part(context, &view, proto, &mut kind, request.writes, part);
-            if kind != first_kind {
-                request.kind = kind;
+    /// Starts all parts that may start.
+    pub(super) fn start_parts(
+        &mut self,
+        context: &mut GatewayContext<'_>,
+        permissions: Permissions,
+    ) {
+        let view = context.view();
+        let mut pending = mem::take(&mut self.pending);
+        while let Some(id) = context.order().poll_start() {
+            let request = &mut pending[id.request];
+            let part = &request.parts[id.part];
+
+            // For RANDOMKEY, the gateway adds a DBSIZE, for which the user needs no permission.
+            if permissions == Permissions::Outdated
+                && !(request.merge == MergeRule::RandomKey && part.requests > 1)
+                && let Some(error) = denial(context, part)
+            {
+                refuse_part(context, id, request, &error);
+            } else if let Err(outcome) = self.start_part(context, &view, id, request) {
+                self.fail_part(context, id, request, &outcome);
             }
         }
 
-        if !sent {
-            self.retry_unsent();
-        }
+        self.pending = pending;
+        self.follow_order(context);
     }
 
-    /// Arranges the retry of a part that could not be sent.
-    pub(super) fn retry_unsent(&mut self) {
-        // No upstream will report this part as failed.
-        self.notifier.has_failures.set(true);
-        self.schedule_retry();
-    }
-
-    /// Sends a part to its node, or runs it here. Returns false and leaves it unsent if the slot
-    /// has no usable owner, or if it `writes` and this node has no lease. It does so, too, if a
-    /// script holds the slot on this node, and then sets the `kind` that the retry needs.
-    pub(super) fn send_part(
+    /// Offers a part to its node.
+    ///
+    /// # Errors
+    /// No node can take it now.
+    #[inline]
+    fn start_part(
         &mut self,
         context: &mut GatewayContext<'_>,
         view: &RoutingView,
-        proto: Proto,
-        kind: &mut RequestKind,
-        writes: bool,
-        part: &mut RequestPart,
-    ) -> bool {
-        part.tried_at = Some(context.worker.hub.run_time());
+        id: PartId,
+        request: &mut PendingRequest,
+    ) -> Result<(), CallOutcome> {
+        let part = &mut request.parts[id.part];
+        let hub = &context.worker.hub;
+        part.tried_at = Some(hub.run_time());
+        if mem::take(&mut part.has_failed) {
+            increment(&hub.cluster.gateway.retries);
+        }
+        if request.writes && !hub.may_forward_writes(context.worker.state.has_lease) {
+            context.order().meet_outage();
+            return Err(CallOutcome::Unsent);
+        }
+
         let member = part
             .target
             .member(view)
             .filter(|member| member.is_present());
-
-        if writes
-            && !context
-                .worker
-                .hub
-                .may_forward_writes(context.worker.state.has_lease)
-        {
-            // `retry_or_fail` sends a redirected part again without a pause, which is futile while
-            // the lease is missing. So the redirect is dropped.
-            part.moved_to = None;
-            part.has_met_outage = true;
-            return false;
-        }
-
         // A redirect is newer than the table of this node, so it holds even if that table names
         // this node.
         let is_local =
             member.is_some_and(|member| member.id == view.node_id) && part.moved_to.is_none();
-        if is_local && kind.is_shared() {
-            if let Some(done) = run_locally(context, proto, part, &self.notifier) {
-                part.state = PartState::Done(done);
-                return true;
-            }
-
-            // A script may hold the slot. The retry then takes a link to this node, on which it can
-            // wait for the end of the script.
-            if context.worker.hub.keyspace.has_reservations() {
-                *kind = RequestKind::Script;
-            }
-            part.state = PartState::Unsent;
-            return false;
-        }
-
-        // A part that takes a link to this node would be overtaken by later requests of its slot,
-        // because those run in place.
-        self.barrier |= is_local;
-        let kind = *kind;
-
-        let Some(address) = part
-            .moved_to
-            .take()
-            .or_else(|| member.map(|member| member.peer_address))
-        else {
+        let has_started = if is_local && request.kind.is_shared() && !part.meets_script {
+            self.run_part_here(context, id, request)?
+        } else if let Some(address) = part.moved_to.or(member.map(|member| member.peer_address)) {
+            self.send_part(context, view, id, request, address)?
+        } else {
             if let Some(slot) = part.slot() {
                 // A database has no owner before its first use, so this request may have to ask for
                 // one.
-                context.worker.hub.cluster.request_placement(slot);
-                part.has_met_outage |= !view.table.is_unused_database(slot);
+                hub.cluster.request_placement(slot);
+                if !view.table.is_unused_database(slot) {
+                    context.order().meet_outage();
+                }
             }
-            return false;
-        };
-        let key = UpstreamKey {
-            address,
-            proto,
-            database: part.target.database(view.table.spread),
+            return Err(CallOutcome::Unsent);
         };
 
-        if kind == RequestKind::Blocking {
-            self.send_blocking(context, key, part);
-        } else if kind == RequestKind::Watch {
-            self.send_watch(context, key, part);
-        } else {
-            let upstream = self.upstream_for(context.upstreams, key, kind);
-            // A request that is in an upstream cannot be dropped when its client leaves. So a held
-            // write stays in the pipeline until the handshake has succeeded.
-            if writes && part.has_met_outage && !upstream.is_connected() {
-                part.state = PartState::Unsent;
-                return false;
-            }
-
-            if kind == RequestKind::Script {
-                sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
-            }
-            part.send(&context.worker.hub, &upstream, &self.notifier);
+        if has_started && request.writes {
+            record_part(context.session, &request.parts[id.part], view.table.version);
         }
-
-        context.worker.state.stats.gateway_remote.add(1);
-        true
+        Ok(())
     }
 
-    /// Returns a shared upstream, or one for scripts.
-    pub(super) fn upstream_for(
+    /// Runs a part on this node. Returns false if it must wait for earlier ones of its slot.
+    fn run_part_here(
         &mut self,
-        pool: &UpstreamPool,
-        key: UpstreamKey,
-        kind: RequestKind,
-    ) -> Rc<Upstream> {
-        match kind {
-            RequestKind::Read => return pool.read_upstream(key),
-            RequestKind::Write => return pool.write_upstream(key),
-            _ => {}
+        context: &mut GatewayContext<'_>,
+        id: PartId,
+        request: &mut PendingRequest,
+    ) -> Result<bool, CallOutcome> {
+        if !context.order().start(id, LinkId::NONE) {
+            return Ok(false);
         }
 
-        // The pending scripts of a client for one node share an upstream, which keeps their order.
+        let part = &mut request.parts[id.part];
+        match run_locally(context, request.proto, part, &self.notifier) {
+            Some(reply) => finish_part(context.order(), id, request, reply),
+            // A script may hold the slot. The retry then takes a link to this node, on which it can
+            // wait for the end of the script.
+            None if context.worker.hub.keyspace.has_reservations() => {
+                return Err(CallOutcome::Refused(Refusal::SlotBusy));
+            }
+            None => return Err(CallOutcome::Unsent),
+        }
+        Ok(true)
+    }
+
+    /// Sends a part to the node with this peer address. Returns false if it must wait for room, or
+    /// for earlier ones of its slot.
+    #[inline]
+    fn send_part(
+        &mut self,
+        context: &mut GatewayContext<'_>,
+        view: &RoutingView,
+        id: PartId,
+        request: &mut PendingRequest,
+        address: SocketAddr,
+    ) -> Result<bool, CallOutcome> {
+        let part = &mut request.parts[id.part];
+        let key = UpstreamKey {
+            address,
+            proto: request.proto,
+            database: part.target.database(view.table.spread),
+        };
+        let kind = if part.meets_script {
+            RequestKind::Script
+        } else {
+            request.kind
+        };
+        let upstream = match kind {
+            RequestKind::Read => context.upstreams.read_upstream(key),
+            RequestKind::Write => context.upstreams.write_upstream(key),
+            RequestKind::Script => self.script_upstream(context.upstreams, key),
+            RequestKind::Blocking | RequestKind::Watch | RequestKind::ExecAfterWatch => {
+                self.send_dedicated(context, id, request, key);
+                return Ok(true);
+            }
+        };
+
+        let order = context.order();
+        // A request that is in an upstream cannot be dropped when its client leaves. So a held
+        // write stays in the pipeline until the handshake has succeeded.
+        if request.writes && order.has_met_outage() && !upstream.is_connected() {
+            return Err(CallOutcome::Unsent);
+        }
+        if upstream.is_full(self.backpressure_bytes) {
+            order.postpone(id);
+            return Ok(false);
+        }
+        if !order.start(id, upstream.link_id()) {
+            return Ok(false);
+        }
+
+        if kind == RequestKind::Script {
+            sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
+        }
+        part.send(&context.worker.hub, &upstream, &self.notifier);
+        context.worker.state.stats.gateway_remote.add(1);
+        Ok(true)
+    }
+
+    /// The pending scripts of a client for one node share an upstream, so that they can follow each
+    /// other.
+    fn script_upstream(&mut self, pool: &UpstreamPool, key: UpstreamKey) -> Rc<Upstream> {
         self.script_upstreams
             .retain(|upstream| !upstream.is_closed());
         if let Some(upstream) = self

@@ -4,11 +4,11 @@
 //! A primary cannot know of writes that a failover has lost. So the gateway replies 0 if a written
 //! slot has changed its owner since.
 
-use super::Pipeline;
 use crate::context::GatewayContext;
-use crate::pending::{PartState, PendingRequest, RequestPart};
+use crate::pending::RequestPart;
 use larder_base::slot::SLOT_COUNT;
-use larder_command::core::session::{ForwardedWrites, Session};
+use larder_command::core::gateway_session::ForwardedWrites;
+use larder_command::core::session::Session;
 
 /// Records the slots of a write that was sent by this version of the slot table, so that WAIT can
 /// detect their failover.
@@ -36,47 +36,33 @@ pub(super) fn record_part(session: &mut Session, part: &RequestPart, table_versi
     known.slots = (known.slots.0.min(slots.0), known.slots.1.max(slots.1));
 }
 
-impl Pipeline {
-    /// Calls [`record_part`] for the parts of a write that are not held.
-    pub(super) fn record_write(&self, session: &mut Session, request: &PendingRequest) {
-        let table_version = self.view.as_ref().map_or(0, |view| view.table.version);
-        for part in request
-            .parts
-            .iter()
-            .filter(|part| !matches!(part.state, PartState::Unsent))
+/// Whether a failover may have lost a write of the client. Each loss is reported once.
+pub(super) fn take_lost_writes(context: &mut GatewayContext<'_>) -> bool {
+    let view = context.view();
+    let hub = &context.worker.hub;
+    let session = &mut *context.session;
+    let mut is_lost = false;
+    if let Some(writes) = &mut session.replicated_writes {
+        is_lost = writes.copies(&hub.replication, &session.client).is_none();
+    }
+
+    if let Some(gateway) = session.gateway_mut()
+        && let Some(writes) = &mut gateway.forwarded_writes
+    {
+        writes.is_awaited = true;
+        let ForwardedWrites {
+            table_version,
+            slots: (first, last),
+            ..
+        } = *writes;
+        let mut ranges = view.table.ranges.iter();
+        if ranges
+            .any(|range| range.start <= last && first <= range.end && range.epoch > table_version)
         {
-            record_part(session, part, table_version);
+            gateway.forwarded_writes = None;
+            is_lost = true;
         }
     }
 
-    /// Whether a failover may have lost a write of the client. Each loss is reported once.
-    pub(super) fn take_lost_writes(&mut self, context: &mut GatewayContext<'_>) -> bool {
-        let view = self.current_view(context.worker);
-        let hub = &context.worker.hub;
-        let session = &mut *context.session;
-        let mut is_lost = false;
-        if let Some(writes) = &mut session.replicated_writes {
-            is_lost = writes.copies(&hub.replication, &session.client).is_none();
-        }
-
-        if let Some(gateway) = session.gateway_mut()
-            && let Some(writes) = &mut gateway.forwarded_writes
-        {
-            writes.is_awaited = true;
-            let ForwardedWrites {
-                table_version,
-                slots: (first, last),
-                ..
-            } = *writes;
-            let mut ranges = view.table.ranges.iter();
-            if ranges.any(|range| {
-                range.start <= last && first <= range.end && range.epoch > table_version
-            }) {
-                gateway.forwarded_writes = None;
-                is_lost = true;
-            }
-        }
-
-        is_lost
-    }
+    is_lost
 }

@@ -2,14 +2,16 @@
 //! may run at the same time. No other request of the client is pending then.
 
 use super::Pipeline;
+use super::send::Permissions;
 use crate::context::GatewayContext;
 use crate::pending::{PendingRequest, RequestKind, RequestPart};
 use crate::plan::{SplitTransaction, has_part_run};
+use larder_cluster::gateway_order::Scope;
 use larder_command::transaction;
 use larder_hub::clients::sleepers::WakeEvent;
 use larder_hub::cluster::counters::increment;
 use larder_hub::cluster::stalls::LeaseState;
-use larder_resp::reply::{Proto, Reply};
+use larder_resp::reply::Reply;
 
 impl Pipeline {
     /// Ends the session's transaction, and sends its first wave.
@@ -35,17 +37,9 @@ impl Pipeline {
             .flatten()
             .map(RequestPart::from)
             .collect();
-        assert!(
-            self.pending.is_empty(),
-            "the waves belong to the first pending request"
-        );
         self.later_waves = waves;
-        self.send_request(
-            context,
-            reply,
-            PendingRequest::new(kind, parts, merge_rule, writes),
-        );
-        self.barrier = true;
+        let request = PendingRequest::new(kind, parts, merge_rule, writes);
+        self.enqueue(context, reply, Scope::Alone, request);
     }
 
     /// Whether the next wave must wait, because replicas lack the writes of parts that ran on this
@@ -86,11 +80,7 @@ impl Pipeline {
 
     /// Sends the next wave of the pending transaction, whose parts must be done. Returns false if
     /// there is none, or if a part has failed.
-    pub(super) fn send_next_wave(
-        &mut self,
-        context: &mut GatewayContext<'_>,
-        proto: Proto,
-    ) -> bool {
+    pub(super) fn send_next_wave(&mut self, context: &mut GatewayContext<'_>) -> bool {
         let Some(wave) = self.later_waves.pop_front() else {
             return false;
         };
@@ -111,19 +101,18 @@ impl Pipeline {
             return false;
         }
 
-        // The batch that began the transaction has ended, so its time, lease and view are outdated.
+        // The batch that began the transaction has ended, so its time and lease are outdated.
         context.worker.refresh_now();
-        self.view = None;
-
-        request
-            .parts
-            .extend(wave.into_iter().map(RequestPart::from));
-        self.send_parts(context, proto, &mut request);
-        if request.writes {
-            self.record_write(context.session, &request);
+        for part in wave {
+            context
+                .order()
+                .reopen(request.parts.len(), part.target.slot());
+            request.parts.push(part.into());
         }
-
+        self.label_parts(context, &mut request);
         self.pending.push_front(request);
+
+        self.start_parts(context, Permissions::Checked);
         context.worker.hold_replies_without_lease(context.session);
         true
     }

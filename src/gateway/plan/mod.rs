@@ -30,6 +30,7 @@ pub(crate) use self::scripts::remember_scripts;
 pub(crate) use self::transaction::{SplitTransaction, has_part_run};
 pub(crate) use self::transfer::{KeyTransfer, SourceValue, TIME_REQUEST, read_time_ms};
 use larder_base::slot::{Slot, slot_of};
+use larder_cluster::gateway_order::Scope;
 use larder_cluster::id::NodeId;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
@@ -95,6 +96,8 @@ pub(crate) enum GatewayPlan {
         part: PlannedPart,
         writes: bool,
         is_script: bool,
+        /// It follows a WATCH on another node.
+        is_watched: bool,
     },
     /// Run a transaction as one transaction for each slot.
     SplitExec(Box<SplitTransaction>),
@@ -105,19 +108,24 @@ pub(crate) enum GatewayPlan {
 }
 
 impl GatewayPlan {
-    /// Returns whether all earlier requests must finish first. That holds for requests with a
-    /// dedicated connection, and for those that concern all keys.
-    pub(crate) fn is_exclusive(&self) -> bool {
+    /// The requests beside which it may be pending.
+    #[inline]
+    pub(crate) fn scope(&self) -> Scope {
+        let is_of_node = |part: &PlannedPart| part.target.slot().is_none();
         match self {
-            Self::Watch { .. } | Self::Exec { .. } | Self::Block { .. } | Self::Transfer(_) => true,
-            Self::Cover { .. } | Self::SplitExec(_) => true,
             Self::Split {
                 parts, merge_rule, ..
-            } => {
-                let is_of_node = |part: &PlannedPart| matches!(part.target, PartTarget::Node(_));
-                *merge_rule == MergeRule::Scan || parts.iter().any(is_of_node)
+            } if *merge_rule == MergeRule::Scan || parts.iter().any(is_of_node) => Scope::Alone,
+            Self::Exec {
+                is_watched: true, ..
+            } => Scope::Alone,
+            Self::Watch { .. } | Self::Block { .. } | Self::Transfer(_) | Self::SplitExec(_) => {
+                Scope::Alone
             }
-            Self::Forward { .. } | Self::Refused(_) => false,
+            Self::Cover { .. } => Scope::AllSlots,
+            Self::Forward { .. } | Self::Split { .. } | Self::Exec { .. } | Self::Refused(_) => {
+                Scope::Slots
+            }
         }
     }
 
@@ -427,6 +435,7 @@ fn exec(session: &Session, slot: Option<Slot>) -> GatewayPlan {
         part,
         writes,
         is_script: has_script,
+        is_watched: session.remote_watched_slot().is_some(),
     }
 }
 

@@ -24,6 +24,7 @@ use crate::plan::{CLIENT_ID_REQUEST, RemoteBlockingCommand, read_integer, unbloc
 use crate::pool::UpstreamPool;
 use crate::upstream::{Purpose, Upstream, UpstreamKey};
 use larder_base::clock::UnixTime;
+use larder_cluster::gateway_order::{LinkId, Order, PartId};
 use larder_command::acl;
 use larder_command::acl::check::AclRequest;
 use larder_command::core::link::{LinkMessage, RESERVED};
@@ -76,6 +77,7 @@ impl DedicatedUpstream {
     /// if there are none.
     pub(crate) fn take_reserved(
         &self,
+        order: &mut Order,
         request: &mut PendingRequest,
         notifier: &Rc<ReplyNotifier>,
     ) -> bool {
@@ -88,7 +90,8 @@ impl DedicatedUpstream {
         let mut message = Vec::new();
         LinkMessage::Take.encode_into(&mut message);
         part.state = PartState::Sent(self.upstream.send(notifier, &message.into(), 1));
-        true
+        order.reopen(0, part.slot());
+        order.start(PartId::default(), LinkId::NONE)
     }
 
     fn client_id(&mut self) -> Option<u64> {

@@ -164,7 +164,7 @@ async fn send_undo(pool: &UpstreamPool, reservation: Reservation) -> bool {
             upstream.close();
             match outcome {
                 CallOutcome::Reply(reply) => return !reply.starts_with(b"-"),
-                outcome if outcome.is_unknown() => return false,
+                CallOutcome::Lost | CallOutcome::MayStillRun => return false,
                 _ => {}
             }
         }

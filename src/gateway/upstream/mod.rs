@@ -11,9 +11,8 @@
 //!
 //! Requests of a slot keep their order even if the slot leaves the other node and returns. After a
 //! refusal, that node also refuses all later requests of the slot until this side acknowledges the
-//! refusal ([`LinkMessage::AcknowledgeRefusals`]). The upstream acknowledges it at once. Clients
-//! with pending requests then send nothing more until those are done, because they may have been
-//! refused, too.
+//! refusal ([`LinkMessage::AcknowledgeRefusals`]). The upstream acknowledges it at once, and
+//! takes a new [`LinkId`].
 //!
 //! No timer ends an upstream to a member, because a command may run or block there for any time. It
 //! ends with the lease of one of the two nodes (see `UpstreamPool::close_stale`).
@@ -32,7 +31,7 @@ use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
@@ -50,6 +49,7 @@ use larder_base::limits::{
     GATEWAY_SCRIPT_SLOW, GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_SILENCE, GATEWAY_SYNCED_SCRIPTS_MAX,
     GATEWAY_UPSTREAM_REQUESTS, SHARED_REPLY_MIN, WRITE_SLICES, YIELD_AFTER_READS,
 };
+use larder_cluster::gateway_order::LinkId;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_table::Member;
 use larder_command::core::link::{LinkClient, LinkMessage, Refusal};
@@ -134,8 +134,8 @@ struct UpstreamState {
     client: Option<LinkClient>,
     /// An acknowledgement was sent and not answered yet.
     refusal_ack_pending: bool,
-    /// Acknowledgements queued so far.
-    refusal_acks: u64,
+    /// See [`Upstream::link_id`].
+    link_id: u64,
     /// The process at the other end, once it is known.
     peer: Option<NodeProcess>,
     is_connected: bool,
@@ -156,6 +156,7 @@ impl Upstream {
         let now = hub.clock.mono_time();
         let mut state = UpstreamState {
             purpose,
+            link_id: next_link_id(),
             last_used: now,
             last_heard: now,
             ..UpstreamState::default()
@@ -205,6 +206,11 @@ impl Upstream {
     /// Its node, protocol version and database.
     pub(crate) fn key(&self) -> UpstreamKey {
         self.key
+    }
+
+    /// Its present name in the order of a client's requests.
+    pub(crate) fn link_id(&self) -> LinkId {
+        LinkId(self.state.borrow().link_id)
     }
 
     /// Whether its handshake has succeeded.
@@ -454,16 +460,7 @@ impl Upstream {
             }
 
             state.last_heard = self.hub.clock.mono_time();
-            let acks_before = state.refusal_acks;
             state.receive(input)?;
-            // The count changes before the acknowledgement is written, so clients with pending
-            // requests stop sending in time.
-            if state.refusal_acks != acks_before {
-                self.hub
-                    .cluster
-                    .gateway_refusal_acks
-                    .fetch_add(1, Ordering::Relaxed);
-            }
         }
         yield_task(cx);
         Ok(())
@@ -575,7 +572,7 @@ impl UpstreamState {
     fn acknowledge_refusal(&mut self) {
         if !self.refusal_ack_pending {
             self.refusal_ack_pending = true;
-            self.refusal_acks += 1;
+            self.link_id = next_link_id();
             self.push_message(LinkMessage::AcknowledgeRefusals);
         }
     }
@@ -643,6 +640,12 @@ impl UpstreamState {
         }
         Ok(())
     }
+}
+
+/// A number that no other link of this process has had, and that is not [`LinkId::NONE`].
+fn next_link_id() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 #[cfg(test)]

@@ -267,8 +267,6 @@ pub struct ClusterHandle {
     pub gateway: GatewayCounters,
     /// Open connections of the gateway to other nodes.
     pub gateway_upstreams: AtomicU64,
-    /// Refusals by other nodes that the gateway's upstreams have acknowledged.
-    pub gateway_refusal_acks: AtomicU64,
     pub gateway_links: GatewayLinks,
     pub fences: Fences,
     pub gateway_outages: Outages,
@@ -294,7 +292,6 @@ impl ClusterHandle {
             counters: ClusterCounters::default(),
             gateway: GatewayCounters::default(),
             gateway_upstreams: AtomicU64::new(0),
-            gateway_refusal_acks: AtomicU64::new(0),
             gateway_links: GatewayLinks::default(),
             fences: Fences::default(),
             gateway_outages: Outages::default(),

@@ -327,7 +327,7 @@ impl Connection {
         if self
             .pipeline
             .as_mut()
-            .is_some_and(|pipeline| pipeline.must_wait())
+            .is_some_and(|pipeline| pipeline.must_wait(&self.movable.session))
         {
             return Attempt::Waits;
         }
@@ -418,10 +418,7 @@ impl Connection {
             RetryReason::Wait(wait) => {
                 // The request may wait for the replies of earlier ones that the gateway has
                 // forwarded. Their arrival wakes the connection, so it needs no timer then.
-                let is_draining = self
-                    .pipeline
-                    .as_mut()
-                    .is_some_and(|pipeline| pipeline.wait_until_drained());
+                let is_draining = self.movable.session.forwarded.as_mut().is_some_and(|order| order.drain());
                 if !is_draining {
                     self.pause(wait);
                 }

@@ -48,7 +48,10 @@ impl Connection {
             reply,
         );
 
-        if pipeline.must_close() && self.movable.state == ConnectionState::Open {
+        let order = self.movable.session.forwarded.as_ref();
+        if order.is_some_and(|order| order.must_close())
+            && self.movable.state == ConnectionState::Open
+        {
             self.movable.state = ConnectionState::Closing;
         }
         if pipeline.has_lease_expired() {
@@ -111,7 +114,7 @@ impl Connection {
     ) -> Option<NextStep> {
         let pipeline = self.pipeline.as_ref()?;
         let is_blocked = pipeline.is_blocked();
-        if !is_blocked && !pipeline.is_stalled() {
+        if !is_blocked && !pipeline.is_stalled(&self.movable.session) {
             return None;
         }
         if is_blocked && self.is_leaving() {

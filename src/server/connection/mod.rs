@@ -59,8 +59,9 @@ use larder_base::limits::{
 use larder_cluster::slot_table::ClientNetwork;
 use larder_command::acl::login;
 use larder_command::core::context::WorkerLocal;
+use larder_command::core::gateway_session::GatewaySession;
 use larder_command::core::reply_memory::may_have_removed;
-use larder_command::core::session::{GatewaySession, Origin, Session};
+use larder_command::core::session::{Origin, Session};
 use larder_gateway::Pipeline;
 use larder_hub::clients::{flag, signal};
 use larder_hub::cluster::fencing::Fence;
@@ -254,7 +255,7 @@ impl Connection {
         if self
             .pipeline
             .as_ref()
-            .is_some_and(|pipeline| self.pause.is_some() || pipeline.has_retries())
+            .is_some_and(|pipeline| self.pause.is_some() || pipeline.has_retries(&self.movable.session))
         {
             self.movable.input_ended |= self.socket.has_ended();
             if self.pause.is_some() && self.movable.input_ended && self.drops_requests() {

@@ -200,20 +200,19 @@ impl Connection {
             self.buffer_input(&context.batch.take(batched));
         }
 
-        if let Some(mut pipeline) = self.pipeline.take()
+        if let Some(pipeline) = self.pipeline.take()
             && pipeline.has_pending()
+            && let Some(order) = self.movable.session.forwarded.take()
         {
             let mut replies = self
                 .movable
                 .unsent
                 .take()
                 .unwrap_or_else(|| Box::new(Reply::new(self.movable.protocol)));
-            pipeline.abandon(&context.hub, &mut Rng::from_entropy(), &mut replies);
-            if pipeline.must_close() && self.movable.state == ConnectionState::Open {
+            let has_all =
+                pipeline.abandon(*order, &context.hub, &mut Rng::from_entropy(), &mut replies);
+            if !has_all && self.movable.state == ConnectionState::Open {
                 self.movable.state = ConnectionState::Closing;
-            }
-            if let Some(gateway) = self.movable.session.gateway_mut() {
-                gateway.forget_pending();
             }
             self.movable.unsent = Some(replies).filter(|replies| !replies.is_empty());
         }

@@ -152,12 +152,14 @@ fn args_of(request: &Frame) -> OwnedArgs {
     OwnedArgs::from_slices(&raw.collect::<Vec<&[u8]>>())
 }
 
-/// Serves one connection until either side closes it.
+/// Serves one connection until either side closes it. Like a real node, it refuses the requests of
+/// a slot behind a refused one, until the gateway acknowledges that.
 fn serve_connection(stream: TcpStream, log: &Log, policy: &Policy) -> Option<()> {
     stream.set_nodelay(true).ok()?;
     let mut output = stream.try_clone().ok()?;
     let mut input = BufReader::new(stream);
     let mut slots_to_cover = None;
+    let mut refused_slots = Vec::new();
     loop {
         let request = Frame::read(&mut input, &mut Vec::new()).ok()?;
         if let Some(slots) = slots_to_cover.take() {
@@ -166,20 +168,27 @@ fn serve_connection(stream: TcpStream, log: &Log, policy: &Policy) -> Option<()>
         }
         let args = args_of(&request);
         if let Some(message) = LinkMessage::decode(args.as_args()) {
-            if let LinkMessage::Cover(slots) = message {
-                slots_to_cover = slots.map(str::to_owned);
+            match message {
+                LinkMessage::Cover(slots) => slots_to_cover = slots.map(str::to_owned),
+                LinkMessage::AcknowledgeRefusals => refused_slots.clear(),
+                _ => {}
             }
             output.write_all(b"+OK\r\n").ok()?;
             continue;
         }
         let words: Vec<String> = request.items().iter().map(Frame::text).collect();
+        let slot = words.get(1).map(|key| slot_of(key.as_bytes()));
         let answer = match words[0].as_str() {
             "HELLO" => reply_text("%0"),
+            _ if slot.is_some() && refused_slots.contains(&slot) => Answer::Refuse(Refusal::SlotNotServed),
             _ => policy(log, &words.join(" ")),
         };
         match answer {
             Answer::Say(text) => output.write_all(text.as_bytes()).ok()?,
-            Answer::Refuse(refusal) => output.write_all(&encode_refusal(refusal)).ok()?,
+            Answer::Refuse(refusal) => {
+                refused_slots.push(slot);
+                output.write_all(&encode_refusal(refusal)).ok()?;
+            }
             Answer::Hangup => return None,
         }
     }

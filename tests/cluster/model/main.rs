@@ -29,7 +29,7 @@ use bootstrap::{ColdStart, Names};
 use copies::{Copies, Scenario};
 use journals::Journals;
 use larder_cluster::copies::CopyState;
-use larder_gateway::failure::{Failure, RequestClass};
+use larder_cluster::gateway_order::failure::{Failure, RequestClass};
 use lease_times::LeaseTimes;
 use leases::Leases;
 use local_copies::LocalCopies;

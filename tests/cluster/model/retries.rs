@@ -4,7 +4,7 @@
 //! The model knows what each failure has really done.
 
 use larder_cluster::id::NodeId;
-use larder_gateway::failure::{Action, Failure, RequestClass, action};
+use larder_cluster::gateway_order::failure::{Action, Failure, RequestClass, action};
 use stateright::{Model, Property};
 
 const ATTEMPTS_MAX: u8 = 4;

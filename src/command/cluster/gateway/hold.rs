@@ -61,6 +61,15 @@ impl Hold {
         }
     }
 
+    /// As [`Self::check`], for a forwarded request, whose error counts as one of the gateway.
+    ///
+    /// # Errors
+    /// As [`Self::check`].
+    pub fn check_and_count(self, hub: &Hub, now: RunTime) -> Result<(), Error> {
+        self.check(hub, now)
+            .inspect_err(|_| increment(&hub.cluster.gateway.errors))
+    }
+
     fn error(self, hub: &Hub, view: &RoutingView) -> Error {
         let subject = match self.target.slot() {
             Some(slot) if slot.is_hash_slot() => format!("Slot {}", slot.number()),

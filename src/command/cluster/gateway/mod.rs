@@ -294,8 +294,7 @@ fn admit_select(
     if session.transaction.is_some() && number != session.db as i64 {
         return Err(Error::SelectOtherNode.into());
     }
-    if db != session.db && session.pending_remote_view() != 0 {
-        // The forwarded requests must finish first, because later ones take other links.
+    if db != session.db && session.has_pending_writes() {
         return Err(AdmitError::Wait(Wait::Forwarded));
     }
     Ok(None)
@@ -322,11 +321,11 @@ fn admit_here(
 ) -> Result<Option<Slot>, AdmitError> {
     let cluster = &worker.hub.cluster;
     if cluster.router.serves(slot) {
-        if session.pending_remote_view() != 0
-            && session.pending_remote_view() != cluster.router.view_version()
+        if session
+            .forwarded
+            .as_ref()
+            .is_some_and(|order| !order.admits_here(slot))
         {
-            // Requests forwarded earlier may still be running on the slot's previous owner. They
-            // must finish first.
             return Err(AdmitError::Wait(Wait::Forwarded));
         }
         if worker.state.has_lease {

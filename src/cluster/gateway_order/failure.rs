@@ -3,7 +3,9 @@
 //! A failure must reach a client in a form that it knows from Redis: as a delay, or as a closed
 //! connection. Libraries recover from both, and take an `ERR` for a bug.
 
-use larder_cluster::id::NodeId;
+use std::collections::BTreeSet;
+
+use crate::id::NodeId;
 
 /// The reason why an attempt has no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +22,34 @@ pub enum Failure {
     MayStillRun,
 }
 
+impl Failure {
+    /// Whether the request may have run.
+    pub fn is_unknown(self) -> bool {
+        matches!(self, Self::Lost | Self::MayStillRun)
+    }
+}
+
+/// The keys of a request whose result is unknown.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct KeyUse {
+    /// Those whose values its reply or its effect depends on.
+    pub read: BTreeSet<Vec<u8>>,
+    /// It may read other keys, too, as DBSIZE, a transaction or SORT with a pattern does.
+    pub reads_any: bool,
+    pub written: BTreeSet<Vec<u8>>,
+}
+
+impl KeyUse {
+    pub(super) fn reads_changes_of(&self, later: &Self) -> bool {
+        self.reads_any && !later.written.is_empty() || !self.read.is_disjoint(&later.written)
+    }
+
+    pub(super) fn add_reads(&mut self, other: Self) {
+        self.read.extend(other.read);
+        self.reads_any |= other.reads_any;
+    }
+}
+
 /// What a second run of a request would do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestClass {
@@ -29,8 +59,7 @@ pub enum RequestClass {
     BlockedWrite,
     /// An unconditional overwrite, a deletion, a change of a TTL, or GETLEASE.
     IdempotentWrite,
-    /// Any other write. Also any request whose second run could see or undo a later write of its
-    /// connection.
+    /// Any other write.
     Unrepeatable,
     /// A transaction after WATCH. On another link it would run without its watch.
     Watched {
