@@ -160,13 +160,12 @@ impl Charge {
 impl Drop for Charge {
     fn drop(&mut self) {
         if let Some(account) = &self.account {
-            account
-                .client
+            let client = &account.client;
+            client
                 .gateway_bytes
                 .fetch_sub(self.bytes, Ordering::Relaxed);
             if self.shared_bytes != 0 {
-                account
-                    .client
+                client
                     .gateway_shared_bytes
                     .fetch_sub(self.shared_bytes, Ordering::Relaxed);
             }

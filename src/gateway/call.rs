@@ -33,7 +33,6 @@ pub(crate) struct ReplyNotifier {
 impl ReplyNotifier {
     /// Creates the notifier of the task that `waker` wakes.
     pub(crate) fn new(waker: Waker, account: Rc<Account>) -> Rc<Self> {
-        let expected_bytes = Cell::new(GATEWAY_REPLY_ROOM_BYTES);
         Rc::new(Self {
             waker,
             account,
@@ -42,7 +41,7 @@ impl ReplyNotifier {
             has_failures: Cell::new(false),
             is_leaving: Cell::new(false),
             buffered_bytes: Cell::new(0),
-            expected_reply_bytes: expected_bytes,
+            expected_reply_bytes: Cell::new(GATEWAY_REPLY_ROOM_BYTES),
         })
     }
 
@@ -55,11 +54,8 @@ impl ReplyNotifier {
     pub(crate) fn reset(&self) {
         self.copies_replies.set(false);
         self.has_writes.set(false);
-        self.expected_reply_bytes.set(
-            self.expected_reply_bytes
-                .get()
-                .max(GATEWAY_REPLY_RESET_BYTES),
-        );
+        self.expected_reply_bytes
+            .update(|bytes| bytes.max(GATEWAY_REPLY_RESET_BYTES));
     }
 
     fn note_reply(&self, length: usize) {

@@ -16,7 +16,7 @@ use tokio::task::{JoinHandle, spawn_local, yield_now};
 use tokio::time::{interval, timeout};
 use tracing::debug;
 
-use crate::link::connect;
+use crate::link::{append_request, connect, unexpected};
 use crate::plan::{read_bulk, read_integer};
 use larder_base::limits::{
     GATEWAY_FEED_TIMEOUT, GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES, GATEWAY_TICK,
@@ -24,7 +24,7 @@ use larder_base::limits::{
 use larder_hub::Hub;
 use larder_hub::tracking::SlotLoss;
 use larder_hub::tracking::other_nodes::FeedKind;
-use larder_resp::args::OwnedArgs;
+
 use larder_resp::reply_framing::{ReplyFramer, split_elements};
 
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
@@ -50,9 +50,9 @@ pub(crate) async fn maintain_feeds(hub: Arc<Hub>) {
             .filter(|kind| hub.tracking.needs_feeds(*kind))
         {
             for address in other_nodes(&hub) {
-                tasks.entry((address, kind)).or_insert_with(|| {
-                    spawn_local(run(Feed::new(Arc::clone(&hub), address, kind)))
-                });
+                tasks
+                    .entry((address, kind))
+                    .or_insert_with(|| spawn_local(run(Arc::clone(&hub), address, kind)));
             }
         }
     }
@@ -68,7 +68,18 @@ fn other_nodes(hub: &Hub) -> Vec<SocketAddr> {
         .collect()
 }
 
-async fn run(mut feed: Feed) {
+async fn run(hub: Arc<Hub>, address: SocketAddr, kind: FeedKind) {
+    let mut feed = Feed {
+        hub,
+        address,
+        kind,
+        framer: ReplyFramer::default(),
+        missing_replies: 0,
+        client_id: 0,
+        is_open: false,
+        prefixes: Vec::new(),
+    };
+
     if let Err(error) = feed.serve().await {
         debug!("lost the invalidations of {}: {error}", feed.address);
     }
@@ -102,20 +113,6 @@ impl Drop for Feed {
 }
 
 impl Feed {
-    fn new(hub: Arc<Hub>, address: SocketAddr, kind: FeedKind) -> Self {
-        let framer = ReplyFramer::default();
-        Self {
-            hub,
-            address,
-            kind,
-            framer,
-            missing_replies: 0,
-            client_id: 0,
-            is_open: false,
-            prefixes: Vec::new(),
-        }
-    }
-
     /// Passes on invalidations until the connection is lost or not needed any more.
     async fn serve(&mut self) -> io::Result<()> {
         let mut socket = connect(&self.hub, self.address).await?;
@@ -161,9 +158,7 @@ impl Feed {
         let requests = [["HELLO", "3"], ["CLIENT", "ID"]];
         let mut bytes = Vec::new();
         for words in &requests {
-            OwnedArgs::from_slices(words)
-                .as_args()
-                .encode_into(&mut bytes);
+            append_request(&mut bytes, words);
         }
 
         let mut track = vec![b"CLIENT".as_slice(), b"TRACKING", b"ON"];
@@ -179,9 +174,7 @@ impl Feed {
             );
         }
 
-        OwnedArgs::from_slices(&track)
-            .as_args()
-            .encode_into(&mut bytes);
+        append_request(&mut bytes, &track);
         self.missing_replies = requests.len() + 1;
         bytes
     }
@@ -223,11 +216,7 @@ impl Feed {
             at += length;
             match message.first() {
                 Some(b'>') => self.invalidate(message).await?,
-                Some(b'-' | b'!') => {
-                    return Err(io::Error::other(
-                        String::from_utf8_lossy(message).trim_end().to_owned(),
-                    ));
-                }
+                Some(b'-' | b'!') => return Err(unexpected(message)),
                 _ if self.missing_replies > 0 => self.receive_reply(message).await,
                 _ => {}
             }

@@ -5,12 +5,13 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::account::{Account, Charge, PartReply};
 use crate::call::{ReplyNotifier, UpstreamCall};
+use crate::context::GatewayContext;
 use crate::link::Caller;
-use crate::plan::{Coverage, GatewayPlan, MergeRule, PlannedPart};
+use crate::plan::{Coverage, MergeRule, PlannedPart};
 use crate::upstream::Upstream;
 use larder_base::clock::RunTime;
 use larder_base::limits::REQUEST_MAX_BYTES;
@@ -18,15 +19,14 @@ use larder_base::rng::Rng;
 use larder_base::slot::Slot;
 use larder_cluster::gateway_order::failure::{KeyUse, RequestClass};
 use larder_command::cluster::gateway::PartTarget;
-use larder_command::core::context::WorkerLocal;
+
 use larder_command::core::keys::for_each_key;
 use larder_command::core::link::{LinkClient, LinkMessage, PROVISIONAL};
 use larder_command::core::registry::{self, Command};
 use larder_command::core::replicated_writes::AwaitedWrites;
 use larder_command::core::spec::key_spec::ACCESS;
 use larder_config::choices::WriteAcks;
-use larder_hub::Hub;
-use larder_hub::clients::Client;
+
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
@@ -124,7 +124,7 @@ impl RequestPart {
     }
 
     /// Sends the part over an upstream.
-    pub(crate) fn send(&mut self, hub: &Hub, upstream: &Upstream, notifier: &Rc<ReplyNotifier>) {
+    pub(crate) fn send(&mut self, upstream: &Upstream, notifier: &Rc<ReplyNotifier>) {
         if let Some(caller) = &self.caller {
             upstream.set_caller(caller);
         }
@@ -134,7 +134,11 @@ impl RequestPart {
         upstream.set_client(self.client);
 
         let feed = if self.is_cached {
-            hub.tracking.feeds.id_for_read(upstream.address())
+            upstream
+                .hub
+                .tracking
+                .feeds
+                .id_for_read(upstream.key.address)
         } else {
             None
         };
@@ -156,28 +160,7 @@ impl RequestPart {
         &self,
         mut read: impl FnMut(&'static Command, Args<'_>) -> T,
     ) -> Option<T> {
-        self.find_in_commands(|command, args| Some(read(command, args)))
-    }
-
-    /// Passes its commands to `find`, until that has a result. The messages of the link are no
-    /// commands.
-    pub(crate) fn find_in_commands<T>(
-        &self,
-        mut find: impl FnMut(&'static Command, Args<'_>) -> Option<T>,
-    ) -> Option<T> {
-        let limits = RequestLimits::new(REQUEST_MAX_BYTES, true);
-        let mut scanner = Scanner::new();
-        let mut rest = &self.bytes[..];
-        while let Scan::Request { consumed_bytes } = scanner.scan(rest, &limits) {
-            let args = scanner.args(rest);
-            if let Ok(command) = registry::table().resolve(args)
-                && let Some(found) = find(command, args)
-            {
-                return Some(found);
-            }
-            rest = &rest[consumed_bytes..];
-        }
-        None
+        find_in_requests(&self.bytes, |command, args| Some(read(command, args)))
     }
 
     /// The keys of its command, which `writes` or only reads.
@@ -233,31 +216,6 @@ pub(crate) enum RequestKind {
 }
 
 impl RequestKind {
-    /// The kind of a planned request by itself.
-    pub(crate) fn of_plan(plan: &GatewayPlan) -> Self {
-        match plan {
-            GatewayPlan::Forward {
-                is_script, writes, ..
-            }
-            | GatewayPlan::Exec {
-                is_script, writes, ..
-            } => Self::of(*is_script, *writes),
-            // WAIT blocks at the other node, where it would delay the other clients of a shared
-            // upstream. So it takes one for scripts.
-            GatewayPlan::Split {
-                merge_rule, writes, ..
-            } => Self::of(*merge_rule == MergeRule::FewestReplicas, *writes),
-            GatewayPlan::Cover {
-                is_long, writes, ..
-            } => Self::of(*is_long, *writes),
-            GatewayPlan::SplitExec(split) => Self::of(split.has_script, split.writes),
-            GatewayPlan::Block { .. } => Self::Blocking,
-            GatewayPlan::Watch { .. } => Self::Watch,
-            GatewayPlan::Transfer(_) => Self::Write,
-            GatewayPlan::Refused(_) => Self::Read,
-        }
-    }
-
     /// The kind of a request that needs no dedicated upstream.
     pub(crate) fn of(is_script: bool, writes: bool) -> Self {
         if is_script {
@@ -300,12 +258,12 @@ impl PendingRequest {
     /// Creates a request from its parts.
     pub(crate) fn new(
         kind: RequestKind,
-        parts: SmallVec<[RequestPart; 1]>,
+        parts: impl IntoIterator<Item: Into<RequestPart>>,
         merge: MergeRule,
         writes: bool,
     ) -> Self {
         Self {
-            parts,
+            parts: parts.into_iter().map(Into::into).collect(),
             merge,
             coverage: None,
             writes,
@@ -320,7 +278,17 @@ impl PendingRequest {
 
     /// Creates a request with a single part, whose reply is passed on unchanged.
     pub(crate) fn single(kind: RequestKind, part: RequestPart, writes: bool) -> Self {
-        Self::new(kind, smallvec![part], MergeRule::AsIs, writes)
+        Self::new(kind, [part], MergeRule::AsIs, writes)
+    }
+
+    /// Keeps what `append` writes behind this request's reply, and returns its length.
+    pub(crate) fn defer(
+        &mut self,
+        account: &Rc<Account>,
+        append: impl FnOnce(&mut Reply),
+    ) -> usize {
+        self.charge
+            .add_output(account, &mut self.deferred_output, append)
     }
 
     /// What a second run of one of its parts would do.
@@ -413,8 +381,7 @@ impl PendingRequest {
     /// missing, and the request has new parts to send for them.
     pub(crate) fn begin_next_round(
         &mut self,
-        worker: &WorkerLocal,
-        client: &Client,
+        context: &GatewayContext<'_>,
         account: &Rc<Account>,
     ) -> bool {
         let Some(coverage) = &mut self.coverage else {
@@ -425,11 +392,12 @@ impl PendingRequest {
             "a round ends when all its parts are done"
         );
 
-        let view = worker.hub.cluster.router.view();
+        let hub = &context.worker.hub;
+        let view = hub.cluster.router.view();
         let replies = self.parts.iter().filter_map(RequestPart::reply);
-        let now = worker.hub.run_time();
+        let now = hub.run_time();
         let is_missing_slots = coverage.end_round(replies.clone(), &view, now, |hold| {
-            hold.check_and_count(&worker.hub, now)
+            hold.check_and_count(hub, now)
         });
 
         // The coverage has copied the results, so they go on counting for the client after the
@@ -437,7 +405,7 @@ impl PendingRequest {
         self.charge.add(account, replies.map(<[u8]>::len).sum());
         self.parts.clear();
         if !is_missing_slots {
-            coverage.record_removal(&worker.hub, client);
+            coverage.record_removal(hub, &context.session.client);
             return false;
         }
 
@@ -448,4 +416,24 @@ impl PendingRequest {
             .collect();
         true
     }
+}
+
+/// Calls `find` with each command among the encoded requests until it returns something. The
+/// messages of the link are no commands.
+pub(crate) fn find_in_requests<T>(
+    mut rest: &[u8],
+    mut find: impl FnMut(&'static Command, Args<'_>) -> Option<T>,
+) -> Option<T> {
+    let limits = RequestLimits::new(REQUEST_MAX_BYTES, true);
+    let mut scanner = Scanner::new();
+    while let Scan::Request { consumed_bytes } = scanner.scan(rest, &limits) {
+        let args = scanner.args(rest);
+        if let Ok(command) = registry::table().resolve(args)
+            && let Some(found) = find(command, args)
+        {
+            return Some(found);
+        }
+        rest = &rest[consumed_bytes..];
+    }
+    None
 }

@@ -85,7 +85,7 @@ impl UpstreamPool {
 
     fn find_or_open(&self, shared: &mut SharedUpstreams, key: UpstreamKey) -> Rc<Upstream> {
         if let Some(last) = shared.last.upgrade()
-            && last.key() == key
+            && last.key == key
             && !last.is_closed()
         {
             return last;
@@ -137,7 +137,7 @@ impl UpstreamPool {
     pub(crate) fn watcher(self: &Rc<Self>, key: UpstreamKey) -> Watcher {
         let mut spare = self.spare.borrow_mut();
         spare.retain(|upstream| !upstream.is_closed());
-        let upstream = match spare.iter().rposition(|upstream| upstream.key() == key) {
+        let upstream = match spare.iter().rposition(|upstream| upstream.key == key) {
             Some(at) => spare.remove(at),
             None => self.dedicated_upstream(key, Purpose::Watch),
         };
@@ -203,7 +203,10 @@ impl UpstreamPool {
         let is_usable = |upstream: &Upstream| {
             // A member that this node cannot reach will not answer, so it is treated like one that
             // has left.
-            let is_unreachable = hub.cluster.gateway_links.is_unreachable(upstream.address())
+            let is_unreachable = hub
+                .cluster
+                .gateway_links
+                .is_unreachable(upstream.key.address)
                 || is_cut_off && upstream.is_silent(now);
             let is_member =
                 !is_unreachable && view.table.present().any(|member| upstream.leads_to(member));

@@ -5,55 +5,36 @@
 use std::rc::Rc;
 
 use crate::call::ReplyNotifier;
+use crate::pending::find_in_requests;
 use crate::upstream::{ScriptKey, Upstream};
-use larder_base::limits::REQUEST_MAX_BYTES;
-use larder_command::core::registry;
+
 use larder_command::core::spec::rules::ScriptSource;
-use larder_hub::Hub;
+
 use larder_hub::scripting::cache::ScriptDigest;
-use larder_resp::args::Args;
-use larder_resp::request::{RequestLimits, Scan, Scanner};
 
 /// Sends the scripts that `requests` need, unless they were sent over this upstream before.
 /// `requests` must be complete.
-pub(crate) fn sync_needed(
-    hub: &Hub,
-    upstream: &Upstream,
-    notifier: &Rc<ReplyNotifier>,
-    requests: &[u8],
-) {
-    let mut scanner = Scanner::new();
-    let limits = RequestLimits::new(REQUEST_MAX_BYTES, true);
-    let mut rest = requests;
-    while let Scan::Request { consumed_bytes } = scanner.scan(rest, &limits) {
-        sync_needed_by(hub, upstream, notifier, scanner.args(rest));
-        rest = &rest[consumed_bytes..];
-        if rest.is_empty() {
-            return;
+pub(crate) fn sync_needed(upstream: &Upstream, notifier: &Rc<ReplyNotifier>, requests: &[u8]) {
+    find_in_requests(requests, |command, args| {
+        if matches!(command.spec.script, Some(ScriptSource::Digest))
+            && let Some(Ok(digest)) = args.get(1).map(ScriptDigest::try_from)
+        {
+            sync_script(upstream, notifier, digest);
         }
-    }
+        None::<()>
+    });
 }
 
-fn sync_needed_by(hub: &Hub, upstream: &Upstream, notifier: &Rc<ReplyNotifier>, args: Args<'_>) {
-    let Ok(entry) = registry::table().resolve(args) else {
-        return;
-    };
-    let Some(name) = args
-        .get(1)
-        .filter(|_| matches!(entry.spec.script, Some(ScriptSource::Digest)))
-    else {
-        return;
-    };
-    let Ok(digest) = ScriptDigest::try_from(name) else {
-        return;
-    };
+/// Sends the script with this digest, if this node has it and the upstream may lack it.
+fn sync_script(upstream: &Upstream, notifier: &Rc<ReplyNotifier>, digest: ScriptDigest) {
     let digest = digest.map(|byte| byte.to_ascii_lowercase());
+    let cache = &upstream.hub.scripting.cache;
     let key = ScriptKey {
-        flushes: hub.scripting.cache.version(),
+        flushes: cache.version(),
         digest,
     };
     if !upstream.has_script(&key)
-        && let Some(script) = hub.scripting.cache.find(&digest)
+        && let Some(script) = cache.find(&digest)
     {
         upstream.send_script(notifier, key, &script.body);
     }

@@ -19,6 +19,7 @@ use tokio::time::sleep;
 
 use crate::account::{Charge, PartReply};
 use crate::call::{CallOutcome, ReplyNotifier, UpstreamCall};
+use crate::link::encode_message;
 use crate::plan::{KeyTransfer, SourceValue, TIME_REQUEST, read_integer, read_time_ms};
 use crate::pool::{UpstreamPool, Watcher};
 use crate::upstream::{Upstream, UpstreamKey};
@@ -71,7 +72,7 @@ pub(crate) fn start(
         let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
         let notifier = ReplyNotifier::new(waker, Rc::clone(&client.account));
         notifier.copies_replies.set(true);
-        let slot = transfer.source_slot();
+        let slot = transfer.source_slot;
         let mut run = TransferRun {
             pool: &pool,
             notifier,
@@ -156,12 +157,12 @@ impl TransferRun<'_> {
     }
 
     async fn attempt(&mut self) -> Result<Vec<u8>, StepError> {
-        self.slot = self.transfer.source_slot();
+        self.slot = self.transfer.source_slot;
         let key = upstream_key(self.pool, &self.fence, self.slot)?;
         let known = self
             .source
             .take()
-            .filter(|known| known.key() == key && !known.is_closed());
+            .filter(|known| known.key == key && !known.is_closed());
         let source = &*self
             .source
             .insert(known.unwrap_or_else(|| self.pool.watcher(key)));
@@ -183,10 +184,10 @@ impl TransferRun<'_> {
             }
         }
 
-        let [watch, dump, expires_at] = self.transfer.read_requests();
-        let watch = source.send(&self.notifier, &watch.into(), 1);
-        let dump = source.send(&self.notifier, &dump.into(), 1);
-        let expires_at = source.send(&self.notifier, &expires_at.into(), 1);
+        let [watch, dump, expires_at] = self
+            .transfer
+            .read_requests()
+            .map(|request| source.send(&self.notifier, &request.into(), 1));
         read_result(&watch).await?;
         let payload = read_result(&dump).await?;
         let expires_at = read_result(&expires_at).await?;
@@ -202,7 +203,7 @@ impl TransferRun<'_> {
             // fails.
             return Ok(self.transfer.missing_source());
         };
-        if value.payload_bytes() as u64 > self.pool.hub.config.load().proto_max_bulk_len {
+        if value.payload.len() as u64 > self.pool.hub.config.load().proto_max_bulk_len {
             return Err(StepError::Failed(TOO_LARGE.to_vec()));
         }
 
@@ -212,7 +213,7 @@ impl TransferRun<'_> {
             confirm(source, &self.notifier, &self.transfer).await?;
         }
 
-        self.slot = self.transfer.destination_slot();
+        self.slot = self.transfer.destination_slot;
         // The request may have a large value, or wait for a script. On a shared upstream it would
         // delay other clients, so it takes one for scripts.
         let destination =
@@ -232,9 +233,8 @@ impl TransferRun<'_> {
         let write = destination.send(&self.notifier, &request.into(), 2);
         // The clock readings hold for this RESTORE only. Other clients share the upstream, and may
         // send RESTORE themselves.
-        let mut end = Vec::new();
-        LinkMessage::Clocks(None).encode_into(&mut end);
-        drop(destination.send(&self.notifier, &end.into(), 1));
+        let end = encode_message(LinkMessage::Clocks(None));
+        drop(destination.send(&self.notifier, &end, 1));
 
         result(&write).await.map_err(|error| match error {
             StepError::Failed(reply) => StepError::Failed(self.transfer.write_failure(reply)),
@@ -242,7 +242,7 @@ impl TransferRun<'_> {
         })?;
         self.has_written = true;
 
-        self.slot = self.transfer.source_slot();
+        self.slot = self.transfer.source_slot;
         if self.transfer.removes_source() {
             confirm(source, &self.notifier, &self.transfer).await?;
         }

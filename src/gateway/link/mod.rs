@@ -18,6 +18,7 @@ use larder_cluster::slot_table::Member;
 use larder_command::core::link::LinkMessage;
 use larder_command::core::session::Session;
 use larder_hub::Hub;
+use larder_resp::args::OwnedArgs;
 
 /// Opens a link to the member with this peer address. Fails if another process has the address.
 pub(crate) async fn connect(hub: &Hub, address: SocketAddr) -> io::Result<Box<LinkSocket>> {
@@ -70,19 +71,41 @@ impl Caller {
         }
 
         Rc::clone(last.get_or_insert_with(|| {
-            let mut message = Vec::new();
-            LinkMessage::Caller {
+            let message = encode_message(LinkMessage::Caller {
                 user,
                 address: &session.client.peer,
                 is_restricted,
-            }
-            .encode_into(&mut message);
+            });
             Rc::new(Self {
                 user: user.to_owned(),
                 user_id: session.user_id(),
                 is_restricted,
-                message: message.into(),
+                message,
             })
         }))
     }
+}
+
+/// Appends the request that consists of `words` to `bytes`.
+pub(crate) fn append_request<W: AsRef<[u8]>>(bytes: &mut Vec<u8>, words: &[W]) {
+    OwnedArgs::from_slices(words).as_args().encode_into(bytes);
+}
+
+/// Encodes the request that consists of `words`.
+pub(crate) fn encode_request<W: AsRef<[u8]>>(words: &[W]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    append_request(&mut bytes, words);
+    bytes
+}
+
+/// Encodes a message for the other end of a link.
+pub(crate) fn encode_message(message: LinkMessage<'_>) -> Bytes {
+    let mut bytes = Vec::new();
+    message.encode_into(&mut bytes);
+    bytes.into()
+}
+
+/// Turns a reply that nobody expects into the error that ends the link.
+pub(crate) fn unexpected(reply: &[u8]) -> io::Error {
+    io::Error::other(String::from_utf8_lossy(reply).trim_end().to_owned())
 }

@@ -30,7 +30,7 @@ impl Pipeline {
         slot: Slot,
         command: RemoteBlockingCommand,
     ) {
-        let spec = command.command().spec;
+        let spec = command.command.spec;
         if spec.blocking.is_none() {
             // Like any forwarded request, it may need its script, its user and the tracking of its
             // keys at the other node.
@@ -59,19 +59,11 @@ impl Pipeline {
     ) {
         let writes = command.writes();
         let charge = Charge::new(&self.notifier.account, command.args().total_bytes());
-        self.remote_block = Some(Box::new(RemoteBlock::begin(
-            &context.worker.hub,
-            &context.session.client,
-            command,
-        )));
+        self.remote_block = Some(RemoteBlock::begin(context, command));
         let part = RequestPart::new(PartTarget::Slot(slot), Bytes::new(), 1);
-        let request = PendingRequest::single(RequestKind::Blocking, part, writes);
-        self.enqueue(
-            context,
-            reply,
-            Scope::Alone,
-            PendingRequest { charge, ..request },
-        );
+        let mut request = PendingRequest::single(RequestKind::Blocking, part, writes);
+        request.charge = charge;
+        self.enqueue(context, reply, Scope::Alone, request);
     }
 
     pub(super) fn submit_watch(
@@ -130,21 +122,13 @@ impl Pipeline {
             }
             return self.enqueue(context, reply, Scope::Slots, exec);
         };
-        let Some(upstream) = watch.upstream else {
+        let Some(upstream) = watch.upstream.filter(|_| !watch.broken && !has_local_watch) else {
             return reply.null_array();
         };
-        if watch.broken || has_local_watch {
-            return reply.null_array();
-        }
 
         if exec.kind == RequestKind::Script {
             exec.parts[0].caller = Some(Caller::of(context.session, &mut self.caller));
-            sync_needed(
-                &context.worker.hub,
-                &upstream,
-                &self.notifier,
-                &exec.parts[0].bytes,
-            );
+            sync_needed(&upstream, &self.notifier, &exec.parts[0].bytes);
         }
         exec.kind = RequestKind::ExecAfterWatch;
         self.exec_upstream = Some(upstream);
@@ -181,7 +165,7 @@ impl Pipeline {
             (RequestKind::ExecAfterWatch, _, Some(upstream)) => upstream,
             _ => return self.send_blocking(context, key, part),
         };
-        part.send(&context.worker.hub, upstream, &self.notifier);
+        part.send(upstream, &self.notifier);
     }
 
     fn send_blocking(
@@ -199,13 +183,8 @@ impl Pipeline {
             .dedicated
             .take()
             .filter(|dedicated| dedicated.matches(key));
-        let dedicated = known.unwrap_or_else(|| {
-            Box::new(DedicatedUpstream::open(
-                context.upstreams,
-                &self.notifier,
-                key,
-            ))
-        });
+        let dedicated = known
+            .unwrap_or_else(|| DedicatedUpstream::open(context.upstreams, &self.notifier, key));
 
         dedicated.set_user(&Caller::of(context.session, &mut self.caller));
         part.state = PartState::Sent(remote_block.send(

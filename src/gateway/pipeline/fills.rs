@@ -58,9 +58,7 @@ impl Pipeline {
         context: &mut GatewayContext<'_>,
     ) -> bool {
         let is_last = self.pending.len() == 1 && !self.has_later_request;
-        let Some(front) = self.pending.front_mut() else {
-            return false;
-        };
+        let front = &mut self.pending[0];
 
         let may_wait = front.parts.iter().any(is_provisional) && !self.notifier.is_leaving.get();
         if front.asks_to_wait {
@@ -127,9 +125,7 @@ impl Pipeline {
 
     /// Turns the first pending request into a blocking command. Returns false if it is none.
     fn block_for_fill(&mut self, context: &mut GatewayContext<'_>) -> bool {
-        let Some(front) = self.pending.front_mut() else {
-            return false;
-        };
+        let front = &mut self.pending[0];
         let Some(part) = front.parts.first_mut() else {
             return false;
         };
@@ -142,11 +138,7 @@ impl Pipeline {
         part.client = None;
         front.kind = RequestKind::Blocking;
         front.asks_to_wait = false;
-        self.remote_block = Some(Box::new(RemoteBlock::begin(
-            &context.worker.hub,
-            &context.session.client,
-            command,
-        )));
+        self.remote_block = Some(RemoteBlock::begin(context, command));
         self.repeat_parts(context, is_provisional);
         true
     }

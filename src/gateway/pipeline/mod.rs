@@ -35,8 +35,8 @@ use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 use crate::pipeline::fills::FillPoll;
 use crate::pipeline::send::Permissions;
 use crate::plan::{
-    GatewayPlan, MergeRule, OwnWrites, PlannedPart, RemoteBlockingCommand, plan, record_reads,
-    remember_scripts,
+    GatewayPlan, MergeRule, OwnWrites, PlannedPart, RemoteBlockingCommand, Route, plan,
+    record_reads, remember_scripts,
 };
 use crate::pool::Watcher;
 use crate::remote_blocking::{DedicatedUpstream, RemoteBlock};
@@ -103,7 +103,7 @@ pub struct Pipeline {
     script_upstreams: SmallVec<[Rc<Upstream>; 1]>,
     /// A wave has run on this node, which has since lost its lease or its slots. No reply may be
     /// sent.
-    lease_expired: bool,
+    pub lease_expired: bool,
     local_requests: u64,
 }
 
@@ -187,11 +187,6 @@ impl Pipeline {
         self.notifier.has_failures.get() || order.is_some_and(|order| order.has_met_outage())
     }
 
-    /// Whether the connection must close without a further reply.
-    pub fn has_lease_expired(&self) -> bool {
-        self.lease_expired
-    }
-
     /// Starts a batch of requests. While others are pending, its output is kept back. `pause_bytes`
     /// is `client-output-high-watermark`.
     pub fn begin_batch(&mut self, worker: &WorkerLocal, reply: &Reply, pause_bytes: u64) {
@@ -254,7 +249,8 @@ impl Pipeline {
             context.session,
             args,
             slot,
-        );
+        )
+        .unwrap_or_else(GatewayPlan::refused);
         if !context.order().make_way(plan.scope()) {
             return false;
         }
@@ -266,7 +262,7 @@ impl Pipeline {
         let before = self.pending.len();
         let own_writes = OwnWrites::of(&context.worker.hub, context.session, args);
         self.caches_keys = record_reads(&context.worker.hub, context.session, args);
-        if plan.is_script() {
+        if plan.kind == RequestKind::Script {
             remember_scripts(context.worker, context.session, args);
         }
         if context.worker.hub.clients.has_monitors() && context.session.via_gateway() {
@@ -307,7 +303,8 @@ impl Pipeline {
         raw: Option<&[u8]>,
     ) {
         let scope = plan.scope();
-        let mut kind = RequestKind::of_plan(&plan);
+        let writes = plan.writes;
+        let mut kind = plan.kind;
         // The reply to a read behind a pending write waits for that write anyway. On the upstream
         // for writes, the read can follow a write of its slot at once, and a later write can follow
         // the read.
@@ -318,18 +315,10 @@ impl Pipeline {
             kind = RequestKind::Write;
         }
 
-        match plan {
-            GatewayPlan::Forward {
-                slot,
-                writes,
-                asks_to_wait,
-                ..
-            } => {
-                let mut part = RequestPart::new(
-                    PartTarget::Slot(slot),
-                    raw.map_or_else(|| encode(args), Bytes::copy_from_slice),
-                    1,
-                );
+        match plan.route {
+            Route::Forward { slot, asks_to_wait } => {
+                let bytes = raw.map_or_else(|| encode(args), Bytes::copy_from_slice);
+                let mut part = RequestPart::new(PartTarget::Slot(slot), bytes, 1);
                 // The owner of a database records who has flushed it, so it must learn the client.
                 if !slot.is_hash_slot() && args[0].eq_ignore_ascii_case(b"flushdb") {
                     part.caller = Some(Caller::of(context.session, &mut self.caller));
@@ -344,59 +333,40 @@ impl Pipeline {
                     context.order().drain();
                 }
             }
-            GatewayPlan::Split {
-                merge_rule: MergeRule::FewestReplicas,
-                ..
-            } if wait::take_lost_writes(context) => {
+            Route::Split(split)
+                if split.merge_rule == MergeRule::FewestReplicas
+                    && wait::take_lost_writes(context) =>
+            {
                 reply.integer(0);
             }
-            GatewayPlan::Split {
-                parts,
-                merge_rule,
-                writes,
-            } => {
-                let parts = parts.into_iter().map(RequestPart::from).collect();
-                let request = PendingRequest::new(kind, parts, merge_rule, writes);
+            Route::Split(split) => {
+                let request = PendingRequest::new(kind, split.parts, split.merge_rule, writes);
                 self.enqueue(context, reply, scope, request);
             }
-            GatewayPlan::Cover {
-                mut coverage,
-                merge_rule,
-                writes,
-                ..
-            } => {
+            Route::Cover(mut coverage, merge_rule) => {
                 coverage.began = Some(context.worker.state.unix_time());
                 let parts = coverage.begin_round(&context.view());
-                let parts = parts.into_iter().map(RequestPart::from).collect();
 
                 let mut request = PendingRequest::new(kind, parts, merge_rule, writes);
                 request.coverage = Some(coverage);
                 self.enqueue(context, reply, scope, request);
             }
-            GatewayPlan::Block {
-                slot,
-                command: entry,
-            } => {
+            Route::Block { slot, command } => {
                 let command =
-                    RemoteBlockingCommand::new(entry, args, context.worker.state.unix_time());
+                    RemoteBlockingCommand::new(command, args, context.worker.state.unix_time());
                 self.begin_block(context, reply, slot, command);
             }
-            GatewayPlan::Watch { slot } => {
-                self.submit_watch(context, reply, slot, args);
+            Route::Watch { slot } => self.submit_watch(context, reply, slot, args),
+            Route::Exec { part, .. } => {
+                let request = PendingRequest::single(kind, part.into(), writes);
+                self.submit_exec(context, reply, request);
             }
-            GatewayPlan::Exec { part, writes, .. } => {
-                self.submit_exec(
-                    context,
-                    reply,
-                    PendingRequest::single(kind, part.into(), writes),
-                );
+            Route::SplitExec(split) => {
+                self.submit_split_transaction(context, reply, *split, kind, writes);
             }
-            GatewayPlan::SplitExec(split) => {
-                self.submit_split_transaction(context, reply, *split, kind);
-            }
-            GatewayPlan::Transfer(command) => {
+            Route::Transfer(command) => {
                 let mut part =
-                    RequestPart::new(PartTarget::Slot(command.source_slot()), Bytes::new(), 1);
+                    RequestPart::new(PartTarget::Slot(command.source_slot), Bytes::new(), 1);
                 part.state =
                     PartState::Sent(transfer::start(context.upstreams, &self.notifier, command));
                 wait::record_part(
@@ -404,17 +374,11 @@ impl Pipeline {
                     &part,
                     context.worker.hub.cluster.router.view().table.version,
                 );
-                self.push(
-                    context,
-                    reply,
-                    scope,
-                    PendingRequest::single(kind, part, true),
-                );
+                let request = PendingRequest::single(kind, part, true);
+                self.push(context, reply, scope, request);
                 context.order().start(PartId::default(), LinkId::NONE);
             }
-            GatewayPlan::Refused(error) => {
-                reply.error(&error);
-            }
+            Route::Refused(error) => reply.error(&error),
         }
     }
 
@@ -492,13 +456,9 @@ impl Pipeline {
         let Some(last) = self.pending.back_mut() else {
             return false;
         };
-        self.deferred_bytes += last.charge.add_output(
-            &self.notifier.account,
-            &mut last.deferred_output,
-            |output| {
-                client.drain_outbox(|message| output.raw_message(message));
-            },
-        );
+        self.deferred_bytes += last.defer(&self.notifier.account, |output| {
+            client.drain_outbox(|message| output.raw_message(message));
+        });
         true
     }
 
@@ -507,13 +467,9 @@ impl Pipeline {
         if let (Some(mark), Some(last)) = (self.mark.take(), self.pending.back_mut())
             && reply.bytes_since(mark) > 0
         {
-            self.deferred_bytes += last.charge.add_output(
-                &self.notifier.account,
-                &mut last.deferred_output,
-                |output| {
-                    output.append(reply.split_off(mark));
-                },
-            );
+            self.deferred_bytes += last.defer(&self.notifier.account, |output| {
+                output.append(reply.split_off(mark));
+            });
         }
     }
 
@@ -629,11 +585,7 @@ impl Pipeline {
     /// after a pause.
     fn begins_next_round(&mut self, context: &mut GatewayContext<'_>) -> bool {
         let first = &mut self.pending[0];
-        if !first.begin_next_round(
-            context.worker,
-            &context.session.client,
-            &self.notifier.account,
-        ) {
+        if !first.begin_next_round(context, &self.notifier.account) {
             return false;
         }
 

@@ -7,7 +7,7 @@ use super::Pipeline;
 use crate::account::PartReply;
 use crate::call::CallOutcome;
 use crate::context::GatewayContext;
-use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart, find_in_requests};
 use crate::plan::MergeRule;
 use larder_base::limits::GATEWAY_REDIRECTS_MAX;
 use larder_base::rng::Rng;
@@ -273,7 +273,7 @@ pub(super) fn denial(context: &mut GatewayContext<'_>, part: &RequestPart) -> Op
         return None;
     }
     let WorkerLocal { hub, state, .. } = &*context.worker;
-    part.find_in_commands(|command, args| {
+    find_in_requests(&part.bytes, |command, args| {
         let request = AclRequest::top_level(command, args);
         acl::check::check(hub, state, context.session, request).err()
     })

@@ -217,9 +217,9 @@ impl Pipeline {
         }
 
         if kind == RequestKind::Script {
-            sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
+            sync_needed(&upstream, &self.notifier, &part.bytes);
         }
-        part.send(&context.worker.hub, &upstream, &self.notifier);
+        part.send(&upstream, &self.notifier);
         context.worker.state.stats.gateway_remote.add(1);
         Ok(true)
     }
@@ -232,7 +232,7 @@ impl Pipeline {
         if let Some(upstream) = self
             .script_upstreams
             .iter()
-            .find(|upstream| upstream.key() == key)
+            .find(|upstream| upstream.key == key)
         {
             return Rc::clone(upstream);
         }

@@ -50,11 +50,8 @@ pub(super) fn take_lost_writes(context: &mut GatewayContext<'_>) -> bool {
         && let Some(writes) = &mut gateway.forwarded_writes
     {
         writes.is_awaited = true;
-        let ForwardedWrites {
-            table_version,
-            slots: (first, last),
-            ..
-        } = *writes;
+        let (first, last) = writes.slots;
+        let table_version = writes.table_version;
         let mut ranges = view.table.ranges.iter();
         if ranges
             .any(|range| range.start <= last && first <= range.end && range.epoch > table_version)

@@ -19,26 +19,16 @@ impl Pipeline {
         &mut self,
         context: &mut GatewayContext<'_>,
         reply: &mut Reply,
-        split: SplitTransaction,
+        mut split: SplitTransaction,
         kind: RequestKind,
+        writes: bool,
     ) {
-        let SplitTransaction {
-            mut waves,
-            merge_rule,
-            writes,
-            ..
-        } = split;
         increment(&context.worker.hub.cluster.gateway.split_transactions);
         transaction::discard(&context.worker.hub, context.session);
 
-        let parts = waves
-            .pop_front()
-            .into_iter()
-            .flatten()
-            .map(RequestPart::from)
-            .collect();
-        self.later_waves = waves;
-        let request = PendingRequest::new(kind, parts, merge_rule, writes);
+        let parts = split.waves.pop_front().unwrap_or_default();
+        self.later_waves = split.waves;
+        let request = PendingRequest::new(kind, parts, split.merge_rule, writes);
         self.enqueue(context, reply, Scope::Alone, request);
     }
 
@@ -48,9 +38,7 @@ impl Pipeline {
         if self.later_waves.is_empty() {
             return false;
         }
-        let Some(request) = self.pending.front_mut() else {
-            return false;
-        };
+        let request = &mut self.pending[0];
 
         let replication = &context.worker.hub.replication;
         for awaited in request
@@ -84,22 +72,20 @@ impl Pipeline {
         let Some(wave) = self.later_waves.pop_front() else {
             return false;
         };
-        let Some(mut request) = self.pending.pop_front() else {
-            return false;
-        };
-
         // A later wave may announce the writes of an earlier one, as a push announces a job. So it
         // is skipped if a part has not run.
-        if !request
-            .parts
+        let parts = &self.pending[0].parts;
+        if !parts
             .iter()
             .filter_map(RequestPart::reply)
             .all(has_part_run)
         {
             self.later_waves.clear();
-            self.pending.push_front(request);
             return false;
         }
+        let Some(mut request) = self.pending.pop_front() else {
+            return false;
+        };
 
         // The batch that began the transaction has ended, so its time and lease are outdated.
         context.worker.refresh_now();

@@ -8,6 +8,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use super::merge;
+use crate::link::encode_request;
 use larder_base::clock::{UnixTime, millis};
 use larder_base::num::parse_u64;
 use larder_command::cluster::gateway::may_have_effects;
@@ -30,19 +31,14 @@ pub(crate) fn unblock_request(id: u64, why: &str) -> Vec<u8> {
     encode_request(&["CLIENT", "UNBLOCK", &id.to_string(), why])
 }
 
-fn encode_request<W: AsRef<[u8]>>(words: &[W]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    OwnedArgs::from_slices(words)
-        .as_args()
-        .encode_into(&mut bytes);
-    bytes
-}
-
 /// A blocking command that waits on another node.
 pub struct RemoteBlockingCommand {
-    command: &'static Command,
-    args: OwnedArgs,
-    deadline: Option<UnixTime>,
+    /// The entry of the command.
+    pub command: &'static Command,
+    /// The request as the client sent it.
+    pub args: OwnedArgs,
+    /// When the wait ends, or `None` if it has no timeout.
+    pub deadline: Option<UnixTime>,
 }
 
 impl RemoteBlockingCommand {
@@ -63,34 +59,19 @@ impl RemoteBlockingCommand {
         }
     }
 
-    /// Prepares a command that was blocked on this node until its slot moved.
-    pub fn after_migration(
-        command: &'static Command,
-        args: OwnedArgs,
-        deadline: Option<UnixTime>,
-    ) -> Self {
-        Self {
-            command,
-            args,
-            deadline,
-        }
-    }
-
-    pub(crate) fn command(&self) -> &'static Command {
-        self.command
-    }
-
     pub(crate) fn args(&self) -> Args<'_> {
         self.args.as_args()
+    }
+
+    /// Whether the command is one that waits for `kind`.
+    pub(crate) fn waits_for(&self, kind: WaitKind) -> bool {
+        let rule = self.command.spec.blocking;
+        rule.is_some_and(|rule| rule.waits_for == kind)
     }
 
     /// Returns whether the command may write when it unblocks.
     pub(crate) fn writes(&self) -> bool {
         may_have_effects(self.command)
-    }
-
-    pub(crate) fn deadline(&self) -> Option<UnixTime> {
-        self.deadline
     }
 
     /// Encodes the request with the time that remains at `now`.
@@ -120,12 +101,7 @@ impl RemoteBlockingCommand {
     pub(crate) fn last_id_requests(&self) -> Vec<(usize, Vec<u8>)> {
         let args = self.args.as_args();
         // XREADGROUP has no `$`.
-        if !self
-            .command
-            .spec
-            .blocking
-            .is_some_and(|rule| rule.waits_for == WaitKind::Stream)
-        {
+        if !self.waits_for(WaitKind::Stream) {
             return Vec::new();
         }
         let Some(layout) = read::layout(args) else {

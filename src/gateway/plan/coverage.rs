@@ -20,8 +20,8 @@ use larder_base::rng::Rng;
 use larder_cluster::id::NodeId;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
-use larder_command::cluster::gateway::Hold;
-use larder_command::cluster::gateway::PartTarget;
+
+use larder_command::cluster::gateway::{Hold, PartTarget};
 use larder_command::core::cover::{format_ranges, parse_ranges};
 use larder_command::core::link::LinkMessage;
 use larder_hub::Hub;

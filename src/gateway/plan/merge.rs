@@ -86,10 +86,7 @@ impl MergeRule {
             Self::Sum => reply.integer(read_integers(parts)?.iter().sum()),
             Self::FewestReplicas => reply.integer(read_integers(parts)?.into_iter().min()?),
             Self::Reorder(order) => {
-                let mut rests: Vec<&[u8]> = parts
-                    .iter()
-                    .map(|part| array_elements(part))
-                    .collect::<Option<_>>()?;
+                let mut rests = elements_of_each(parts)?;
                 reply.array(order.len());
                 for &place in order {
                     let rest = rests.get_mut(usize::from(place))?;
@@ -109,8 +106,7 @@ impl MergeRule {
             Self::Union => {
                 let mut seen = HashSet::new();
                 let mut all = Vec::new();
-                for part in parts {
-                    let mut rest = array_elements(part)?;
+                for mut rest in elements_of_each(parts)? {
                     while !rest.is_empty() {
                         let element = take_element(&mut rest)?;
                         if seen.insert(element) {
@@ -130,17 +126,8 @@ impl MergeRule {
             Self::Keyspace => keyspace(parts, reply)?,
             Self::RandomKey => {
                 // Each node has two parts: its DBSIZE, and then its key.
-                let counts: Option<Vec<i64>> = parts
-                    .iter()
-                    .step_by(2)
-                    .map(|part| read_integer(part))
-                    .collect();
-                let counts: Vec<u64> = counts?
-                    .into_iter()
-                    .map(|count| count.max(0) as u64)
-                    .collect();
-
-                let chosen = rng.weighted_index(counts.iter().copied());
+                let counts = read_integers(parts.iter().step_by(2))?;
+                let chosen = rng.weighted_index(counts.iter().map(|&count| count.max(0) as u64));
                 reply.relay(parts.get(2 * chosen + 1)?);
             }
         }
@@ -151,10 +138,7 @@ impl MergeRule {
 /// Adds the numbers that follow equal names in all parts.
 fn sum_by_name(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
     let (length, _) = parse_array_header(parts.first()?)?;
-    let mut rests: Vec<&[u8]> = parts
-        .iter()
-        .map(|part| array_elements(part))
-        .collect::<Option<_>>()?;
+    let mut rests = elements_of_each(parts)?;
 
     reply.array(length);
     for _ in 0..length / 2 {
@@ -183,8 +167,7 @@ fn sum_by_name(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
 /// beginnings are added.
 fn hot_keys(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
     let mut rates: BTreeMap<&[u8], i64> = BTreeMap::new();
-    for part in parts {
-        let mut rest = array_elements(part)?;
+    for mut rest in elements_of_each(parts)? {
         while !rest.is_empty() {
             let element = take_element(&mut rest)?;
             let (head, rate) = element.split_at(memchr::memrchr(b':', element)?);
@@ -234,20 +217,12 @@ fn keyspace(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
     }
 
     let mut text = String::from("# Keyspace\r\n");
-    for (
-        number,
-        Sums {
-            keys,
-            expires,
-            ttl_ms,
-            subexpiry,
-        },
-    ) in databases
-    {
-        let mean_ms = ttl_ms.checked_div(expires).unwrap_or(0);
+    for (number, sums) in databases {
+        let mean_ms = sums.ttl_ms.checked_div(sums.expires).unwrap_or(0);
         write!(
             text,
-            "db{number}:keys={keys},expires={expires},avg_ttl={mean_ms},subexpiry={subexpiry}\r\n"
+            "db{number}:keys={},expires={},avg_ttl={mean_ms},subexpiry={}\r\n",
+            sums.keys, sums.expires, sums.subexpiry
         )
         .ok()?;
     }
@@ -255,8 +230,8 @@ fn keyspace(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
     Some(())
 }
 
-fn read_integers(parts: &[&[u8]]) -> Option<Vec<i64>> {
-    parts.iter().map(|part| read_integer(part)).collect()
+fn read_integers<'a>(parts: impl IntoIterator<Item = &'a &'a [u8]>) -> Option<Vec<i64>> {
+    parts.into_iter().map(|part| read_integer(part)).collect()
 }
 
 /// Returns the number of an integer reply.
@@ -281,6 +256,11 @@ pub(super) fn take_element<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (element, behind) = rest.split_at(length);
     *rest = behind;
     Some(element)
+}
+
+/// The elements of each of `parts`, or `None` if one of them is no array.
+fn elements_of_each<'a>(parts: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
+    parts.iter().map(|part| array_elements(part)).collect()
 }
 
 #[cfg(test)]

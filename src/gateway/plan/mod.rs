@@ -27,8 +27,11 @@ pub(crate) use self::caching::{OwnWrites, record_reads};
 pub(crate) use self::coverage::Coverage;
 pub(crate) use self::merge::{MergeRule, read_bulk, read_integer};
 pub(crate) use self::scripts::remember_scripts;
+use self::transaction::whole_transaction;
 pub(crate) use self::transaction::{SplitTransaction, has_part_run};
 pub(crate) use self::transfer::{KeyTransfer, SourceValue, TIME_REQUEST, read_time_ms};
+use crate::link::append_request;
+use crate::pending::RequestKind;
 use larder_base::slot::{Slot, slot_of};
 use larder_cluster::gateway_order::Scope;
 use larder_cluster::id::NodeId;
@@ -45,7 +48,7 @@ use larder_command::data::keyspace::existing_database;
 use larder_command::data::scan::{OWNED, slot_of_cursor};
 use larder_command::dispatch::wait;
 use larder_hub::clients::blocked::WaitKind;
-use larder_resp::args::{Args, OwnedArgs};
+use larder_resp::args::Args;
 use larder_resp::error::Error;
 
 /// Requests to one node.
@@ -59,30 +62,17 @@ pub(crate) struct PlannedPart {
 }
 
 /// Steps that run a command on other nodes.
-pub(crate) enum GatewayPlan {
+pub(crate) enum Route {
     /// Forward the request unchanged to the slot's owner.
     Forward {
         slot: Slot,
-        writes: bool,
-        /// No time limit applies.
-        is_script: bool,
         /// The client wants to wait for a fill.
         asks_to_wait: bool,
     },
     /// Send several requests and merge the replies.
-    Split {
-        parts: Vec<PlannedPart>,
-        merge_rule: MergeRule,
-        writes: bool,
-    },
+    Split(SplitRequest),
     /// Ask the owners of all slots, and merge their results.
-    Cover {
-        coverage: Box<Coverage>,
-        merge_rule: MergeRule,
-        writes: bool,
-        /// No time limit applies, as for a script.
-        is_long: bool,
-    },
+    Cover(Box<Coverage>, MergeRule),
     /// Forward over a dedicated connection, because the command may block.
     Block {
         slot: Slot,
@@ -94,8 +84,6 @@ pub(crate) enum GatewayPlan {
     Exec {
         /// MULTI, the queued commands and EXEC.
         part: PlannedPart,
-        writes: bool,
-        is_script: bool,
         /// It follows a WATCH on another node.
         is_watched: bool,
     },
@@ -107,34 +95,43 @@ pub(crate) enum GatewayPlan {
     Refused(Error),
 }
 
+/// The route of a request, and what the gateway must know to keep its order.
+pub(crate) struct GatewayPlan {
+    pub route: Route,
+    pub kind: RequestKind,
+    /// Whether the request may have effects.
+    pub writes: bool,
+}
+
 impl GatewayPlan {
+    /// The plan of a request that gets `error` as its reply.
+    pub(crate) fn refused(error: Error) -> Self {
+        Self {
+            route: Route::Refused(error),
+            kind: RequestKind::Read,
+            writes: false,
+        }
+    }
+
     /// The requests beside which it may be pending.
     #[inline]
     pub(crate) fn scope(&self) -> Scope {
         let is_of_node = |part: &PlannedPart| part.target.slot().is_none();
-        match self {
-            Self::Split {
-                parts, merge_rule, ..
-            } if *merge_rule == MergeRule::Scan || parts.iter().any(is_of_node) => Scope::Alone,
-            Self::Exec {
-                is_watched: true, ..
-            } => Scope::Alone,
-            Self::Watch { .. } | Self::Block { .. } | Self::Transfer(_) | Self::SplitExec(_) => {
+        match &self.route {
+            Route::Split(split)
+                if split.merge_rule == MergeRule::Scan || split.parts.iter().any(is_of_node) =>
+            {
                 Scope::Alone
             }
-            Self::Cover { .. } => Scope::AllSlots,
-            Self::Forward { .. } | Self::Split { .. } | Self::Exec { .. } | Self::Refused(_) => {
+            Route::Exec { is_watched, .. } if *is_watched => Scope::Alone,
+            Route::Watch { .. }
+            | Route::Block { .. }
+            | Route::Transfer(_)
+            | Route::SplitExec(_) => Scope::Alone,
+            Route::Cover(..) => Scope::AllSlots,
+            Route::Forward { .. } | Route::Split(_) | Route::Exec { .. } | Route::Refused(_) => {
                 Scope::Slots
             }
-        }
-    }
-
-    /// Returns whether the request may run a script.
-    pub(crate) fn is_script(&self) -> bool {
-        match self {
-            Self::Forward { is_script, .. } | Self::Exec { is_script, .. } => *is_script,
-            Self::SplitExec(transaction) => transaction.has_script,
-            _ => false,
         }
     }
 }
@@ -147,22 +144,10 @@ pub(crate) fn plan(
     session: &Session,
     args: Args<'_>,
     slot: Option<Slot>,
-) -> GatewayPlan {
-    let command = match worker.last_command.resolve(&args) {
-        Ok(command) => command,
-        Err(error) => return GatewayPlan::Refused(error),
-    };
-
-    let writes = may_have_effects(command);
+) -> Result<GatewayPlan, Error> {
+    let command = worker.last_command.resolve(&args)?;
     if command.spec.multi == MultiRule::Exec {
-        return match &session.transaction {
-            Some(transaction) if slot.is_none() && session.remote_watched_slot().is_none() => {
-                SplitTransaction::new(view, transaction)
-                    .map(Box::new)
-                    .map_or_else(GatewayPlan::Refused, GatewayPlan::SplitExec)
-            }
-            _ => exec(session, slot),
-        };
+        return plan_exec(view, session, slot);
     }
 
     // PURGE and KEYS visit all keys. They would delay the other clients of a shared upstream, and
@@ -171,85 +156,70 @@ pub(crate) fn plan(
         command.spec.gateway,
         GatewayRule::WholeCluster | GatewayRule::AllSlots(CoverMerge::Concat)
     );
-    match (slot, command.spec.gateway) {
-        (None, GatewayRule::AllNodes(merge)) => plan_all_nodes(view, merge, args, writes),
-        (None, GatewayRule::AllDatabases) => {
-            let coverage = Box::new(Coverage::new(args, SlotSet::all()));
-            GatewayPlan::Cover {
-                coverage,
-                merge_rule: MergeRule::Flushed,
-                writes,
-                is_long,
-            }
-        }
+    let cover = |slots, merge_rule| Route::Cover(Box::new(Coverage::new(args, slots)), merge_rule);
+    let route = match (slot, command.spec.gateway) {
+        (None, GatewayRule::AllNodes(merge)) => Route::Split(plan_all_nodes(view, merge, args)?),
+        (None, GatewayRule::AllDatabases) => cover(SlotSet::all(), MergeRule::Flushed),
         (None, GatewayRule::AllSlots(merge)) => {
             let merge_rule = match merge {
                 CoverMerge::Flushed => MergeRule::Flushed,
                 CoverMerge::Sum => MergeRule::Sum,
                 CoverMerge::Concat => MergeRule::Concat,
             };
-            GatewayPlan::Cover {
-                coverage: Box::new(Coverage::new(args, SlotSet::hash_slots())),
-                merge_rule,
-                writes,
-                is_long,
-            }
+            cover(SlotSet::hash_slots(), merge_rule)
         }
-        (None, GatewayRule::WholeCluster) => {
-            let coverage = Box::new(Coverage::new(args, SlotSet::hash_slots()));
-            GatewayPlan::Cover {
-                coverage,
-                merge_rule: MergeRule::Sum,
-                writes,
-                is_long,
-            }
-        }
-        (Some(slot), _) if command.spec.multi == MultiRule::Watch => GatewayPlan::Watch { slot },
+        (None, GatewayRule::WholeCluster) => cover(SlotSet::hash_slots(), MergeRule::Sum),
+        (Some(slot), _) if command.spec.multi == MultiRule::Watch => Route::Watch { slot },
         (Some(slot), _) if wait::may_block(command, args) => plan_blocking(slot, command),
-        (Some(slot), _) => GatewayPlan::Forward {
+        (Some(slot), _) => Route::Forward {
             slot,
-            writes,
-            is_script: command.spec.script.is_some() || is_long,
             asks_to_wait: false,
         },
-        (None, GatewayRule::EachSlot(merge)) => match split(command, merge, args) {
-            Ok(SplitRequest { parts, merge_rule }) => GatewayPlan::Split {
-                parts,
-                merge_rule,
-                writes,
-            },
-            Err(error) => GatewayPlan::Refused(error),
-        },
+        (None, GatewayRule::EachSlot(merge)) => Route::Split(split(command, merge, args)?),
         (None, GatewayRule::TwoSlots(rule)) => {
             let find_database = |number| existing_database(worker.config(), session, number);
-            KeyTransfer::new(rule, args, session.db, view.table.spread, find_database)
-                .map_or_else(GatewayPlan::Refused, GatewayPlan::Transfer)
+            let transfer =
+                KeyTransfer::new(rule, args, session.db, view.table.spread, find_database)?;
+            Route::Transfer(transfer)
         }
-        (None, _) => GatewayPlan::Refused(Error::GatewayCrossSlot),
-    }
+        (None, _) => return Err(Error::GatewayCrossSlot),
+    };
+
+    let writes = may_have_effects(command);
+    let kind = match &route {
+        Route::Block { .. } => RequestKind::Blocking,
+        Route::Watch { .. } => RequestKind::Watch,
+        // WAIT blocks at the other node, where it would delay the other clients of a shared
+        // upstream. So it takes one for scripts.
+        Route::Split(split) if split.merge_rule == MergeRule::FewestReplicas => RequestKind::Script,
+        _ => RequestKind::of(command.spec.script.is_some() || is_long, writes),
+    };
+    Ok(GatewayPlan {
+        route,
+        kind,
+        writes,
+    })
 }
 
 /// Plans a request that may block. One that waits for a fill mostly is a hit, so it tries the
 /// shared upstream first.
-fn plan_blocking(slot: Slot, command: &'static Command) -> GatewayPlan {
+fn plan_blocking(slot: Slot, command: &'static Command) -> Route {
     if command
         .spec
         .blocking
         .is_some_and(|rule| rule.waits_for == WaitKind::Fill)
     {
-        GatewayPlan::Forward {
+        Route::Forward {
             slot,
-            writes: may_have_effects(command),
-            is_script: false,
             asks_to_wait: true,
         }
     } else {
-        GatewayPlan::Block { slot, command }
+        Route::Block { slot, command }
     }
 }
 
 /// A request as one request for each slot.
-pub(super) struct SplitRequest {
+pub(crate) struct SplitRequest {
     pub parts: Vec<PlannedPart>,
     pub merge_rule: MergeRule,
 }
@@ -316,9 +286,7 @@ pub(super) fn part(
     if let Some(message) = message {
         message.encode_into(&mut bytes);
     }
-    OwnedArgs::from_slices(words)
-        .as_args()
-        .encode_into(&mut bytes);
+    append_request(&mut bytes, words);
     PlannedPart {
         target,
         bytes,
@@ -330,14 +298,13 @@ fn plan_all_nodes(
     view: &RoutingView,
     merge: NodeMerge,
     args: Args<'_>,
-    writes: bool,
-) -> GatewayPlan {
+) -> Result<SplitRequest, Error> {
     let mut nodes: Vec<NodeId> = view.table.present().map(|member| member.id).collect();
     if matches!(merge, NodeMerge::FewestReplicas) {
         nodes.retain(|id| view.table.owned_ranges(*id).next().is_some());
     }
     if nodes.is_empty() {
-        return GatewayPlan::Refused(Error::ClusterDown);
+        return Err(Error::ClusterDown);
     }
 
     let merge_rule = match merge {
@@ -352,15 +319,7 @@ fn plan_all_nodes(
         NodeMerge::RandomKey => MergeRule::RandomKey,
         NodeMerge::Keyspace => MergeRule::Keyspace,
     };
-    parts_for_nodes(&nodes, merge_rule, args, writes)
-}
 
-fn parts_for_nodes(
-    nodes: &[NodeId],
-    merge_rule: MergeRule,
-    args: Args<'_>,
-    writes: bool,
-) -> GatewayPlan {
     let words: Vec<&[u8]> = args.iter().collect();
     let mut parts = Vec::new();
     for id in nodes {
@@ -368,75 +327,57 @@ fn parts_for_nodes(
             // A rejected request of another client may have left its slots to cover on the shared
             // link. They would limit this DBSIZE, so the message clears them.
             parts.push(part(
-                PartTarget::Node(*id),
+                PartTarget::Node(id),
                 Some(LinkMessage::Cover(None)),
                 &[b"DBSIZE"],
             ));
         }
-        parts.push(part(PartTarget::Node(*id), None, &words));
+        parts.push(part(PartTarget::Node(id), None, &words));
     }
 
-    GatewayPlan::Split {
-        parts,
-        merge_rule,
-        writes,
-    }
+    Ok(SplitRequest { parts, merge_rule })
 }
 
 /// Sends a SCAN call to the owner of the slot at which the cursor continues.
-fn scan(args: Args<'_>) -> GatewayPlan {
-    let cursor = match parse_scan_cursor(&args[1]) {
-        Ok(cursor) => cursor,
-        Err(error) => return GatewayPlan::Refused(error),
-    };
+fn scan(args: Args<'_>) -> Result<SplitRequest, Error> {
+    let cursor = parse_scan_cursor(&args[1])?;
     let mut words: Vec<&[u8]> = args.iter().collect();
     words.insert(2, OWNED);
     let parts = vec![part(PartTarget::Slot(slot_of_cursor(cursor)), None, &words)];
-    GatewayPlan::Split {
+    Ok(SplitRequest {
         parts,
         merge_rule: MergeRule::Scan,
-        writes: false,
-    }
+    })
 }
 
-fn exec(session: &Session, slot: Option<Slot>) -> GatewayPlan {
+fn plan_exec(
+    view: &RoutingView,
+    session: &Session,
+    slot: Option<Slot>,
+) -> Result<GatewayPlan, Error> {
     let Some(transaction) = &session.transaction else {
-        return GatewayPlan::Refused(Error::ExecWithoutMulti);
+        return Err(Error::ExecWithoutMulti);
     };
 
-    let slot = slot.or(session.remote_watched_slot());
-    let mut writes = false;
-    let mut has_script = false;
-    let mut bytes = Vec::new();
-
-    OwnedArgs::from_slices(&["MULTI"])
-        .as_args()
-        .encode_into(&mut bytes);
-    for (command, args) in &transaction.queue {
-        let args = args.as_args();
-        writes |= may_have_effects(command);
-        has_script |= command.spec.script.is_some();
-        args.encode_into(&mut bytes);
-    }
-    OwnedArgs::from_slices(&["EXEC"])
-        .as_args()
-        .encode_into(&mut bytes);
-
-    let Some(slot) = slot else {
-        return GatewayPlan::Refused(Error::GatewayCrossSlot);
+    let route = match slot.or(session.remote_watched_slot()) {
+        Some(slot) => Route::Exec {
+            part: whole_transaction(slot, transaction),
+            is_watched: session.remote_watched_slot().is_some(),
+        },
+        None => Route::SplitExec(Box::new(SplitTransaction::new(view, transaction)?)),
     };
-    let requests = transaction.queue.len() as u32 + 2;
-    let part = PlannedPart {
-        target: PartTarget::Slot(slot),
-        bytes,
-        requests,
-    };
-    GatewayPlan::Exec {
-        part,
+
+    let mut commands = transaction.queue.iter().map(|(command, _)| *command);
+    let writes = commands.clone().any(may_have_effects);
+    let kind = RequestKind::of(
+        commands.any(|command| command.spec.script.is_some()),
         writes,
-        is_script: has_script,
-        is_watched: session.remote_watched_slot().is_some(),
-    }
+    );
+    Ok(GatewayPlan {
+        route,
+        kind,
+        writes,
+    })
 }
 
 #[cfg(test)]

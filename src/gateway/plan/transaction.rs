@@ -17,10 +17,10 @@ use smallvec::SmallVec;
 use super::merge::{MergeRule, take_element};
 use super::{PlannedPart, split};
 use larder_base::rng::Rng;
-use larder_base::slot::slot_of;
+use larder_base::slot::{Slot, slot_of};
 use larder_cluster::routing::RoutingView;
 use larder_command::cluster::gateway::PartTarget;
-use larder_command::cluster::gateway::may_have_effects;
+
 use larder_command::core::keys;
 use larder_command::core::registry::Command;
 use larder_command::core::session::Transaction;
@@ -59,8 +59,6 @@ pub(crate) struct SplitTransaction {
     /// Takes the replies to the parts in the order of the waves. Those of skipped waves may be
     /// missing.
     pub merge_rule: MergeRule,
-    pub writes: bool,
-    pub has_script: bool,
 }
 
 /// The parts that hold the replies to one queued command.
@@ -146,8 +144,6 @@ impl SplitTransaction {
         Ok(Self {
             waves: parts.into_waves(&mut sources),
             merge_rule: MergeRule::Transaction(sources),
-            writes: queue().any(|(command, _)| may_have_effects(command)),
-            has_script: queue().any(|(command, _)| command.spec.script.is_some()),
         })
     }
 }
@@ -203,19 +199,14 @@ impl Parts {
 
 impl Part {
     fn wave(&self) -> Wave {
-        match self {
-            Self {
-                has_only_publications: true,
-                ..
-            } => Wave::Publications,
-            Self {
-                has_push: false, ..
-            } => Wave::NoPushes,
-            Self {
-                has_other_write: true,
-                ..
-            } => Wave::PushesAndWrites,
-            Self { .. } => Wave::Pushes,
+        if self.has_only_publications {
+            Wave::Publications
+        } else if !self.has_push {
+            Wave::NoPushes
+        } else if self.has_other_write {
+            Wave::PushesAndWrites
+        } else {
+            Wave::Pushes
         }
     }
 }
@@ -284,5 +275,20 @@ pub(super) fn write_replies(
             Some(error) => reply.relay(error),
             None => source.merge_rule.write(&elements, rng, reply),
         }
+    }
+}
+
+/// The one part of a transaction whose keys are all in `slot`.
+pub(super) fn whole_transaction(slot: Slot, transaction: &Transaction) -> PlannedPart {
+    let mut bytes = MULTI.to_vec();
+    for (_, args) in &transaction.queue {
+        args.as_args().encode_into(&mut bytes);
+    }
+    bytes.extend(EXEC);
+
+    PlannedPart {
+        target: PartTarget::Slot(slot),
+        bytes,
+        requests: transaction.queue.len() as u32 + 2,
     }
 }

@@ -10,13 +10,14 @@
 //! [`ClockReadings`].
 
 use super::merge::read_bulk;
+use crate::link::append_request;
 use larder_base::num::{parse_i64, parse_u64};
 use larder_base::slot::{Slot, SpreadDatabase};
 use larder_command::core::link::{ClockReadings, LinkMessage};
 use larder_command::core::options::Options;
 use larder_command::core::spec::rules::TransferRule;
 use larder_command::data::keyspace::parse_database_number;
-use larder_resp::args::{Args, OwnedArgs};
+use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_framing::split_elements;
 
@@ -27,7 +28,7 @@ pub(crate) const TIME_REQUEST: &[u8] = b"*1\r\n$4\r\nTIME\r\n";
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SourceValue<'a> {
     /// DUMP payload.
-    payload: &'a [u8],
+    pub payload: &'a [u8],
     /// Unix time in ms; 0 without expiration.
     expires_at_ms: i64,
 }
@@ -45,11 +46,6 @@ impl<'a> SourceValue<'a> {
             expires_at_ms: expires_at_ms.max(0),
         })
     }
-
-    /// Size of the payload.
-    pub(crate) fn payload_bytes(&self) -> usize {
-        self.payload.len()
-    }
 }
 
 /// RENAME, RENAMENX, COPY or MOVE with keys in different slots.
@@ -57,9 +53,9 @@ impl<'a> SourceValue<'a> {
 pub(crate) struct KeyTransfer {
     rule: TransferRule,
     source: Box<[u8]>,
-    source_slot: Slot,
+    pub source_slot: Slot,
     destination: Box<[u8]>,
-    destination_slot: Slot,
+    pub destination_slot: Slot,
     /// An existing destination is replaced.
     replaces: bool,
 }
@@ -108,14 +104,6 @@ impl KeyTransfer {
         })
     }
 
-    pub(crate) fn source_slot(&self) -> Slot {
-        self.source_slot
-    }
-
-    pub(crate) fn destination_slot(&self) -> Slot {
-        self.destination_slot
-    }
-
     /// Whether the source is removed at the end.
     pub(crate) fn removes_source(&self) -> bool {
         self.rule != TransferRule::Copy
@@ -153,9 +141,7 @@ impl KeyTransfer {
         }
         let mut bytes = Vec::new();
         LinkMessage::Clocks(Some(clocks)).encode_into(&mut bytes);
-        OwnedArgs::from_slices(&words)
-            .as_args()
-            .encode_into(&mut bytes);
+        append_request(&mut bytes, &words);
         bytes
     }
 
@@ -213,9 +199,7 @@ pub(crate) fn read_time_ms(reply: &[u8]) -> Option<u64> {
 fn encode_requests(requests: &[&[&[u8]]]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for words in requests {
-        OwnedArgs::from_slices(words)
-            .as_args()
-            .encode_into(&mut bytes);
+        append_request(&mut bytes, words);
     }
     bytes
 }

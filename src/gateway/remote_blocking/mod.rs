@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 
 use crate::call::{ReplyNotifier, UpstreamCall};
 use crate::context::GatewayContext;
-use crate::link::Caller;
+use crate::link::{Caller, encode_message};
 use crate::pending::{PartState, PendingRequest};
 use crate::plan::{CLIENT_ID_REQUEST, RemoteBlockingCommand, read_integer, unblock_request};
 use crate::pool::UpstreamPool;
@@ -53,19 +53,19 @@ impl DedicatedUpstream {
         pool: &UpstreamPool,
         notifier: &Rc<ReplyNotifier>,
         key: UpstreamKey,
-    ) -> Self {
+    ) -> Box<Self> {
         let upstream = pool.dedicated_upstream(key, Purpose::Waits);
         let id_request = upstream.send(notifier, &CLIENT_ID_REQUEST.into(), 1);
-        Self {
+        Box::new(Self {
             upstream,
             client_id: None,
             id_request,
-        }
+        })
     }
 
     /// Whether it has this key, and is still open.
     pub(crate) fn matches(&self, key: UpstreamKey) -> bool {
-        self.upstream.key() == key && !self.upstream.is_closed()
+        self.upstream.key == key && !self.upstream.is_closed()
     }
 
     /// Names the user of the next command, which may take a fill lease.
@@ -87,9 +87,8 @@ impl DedicatedUpstream {
         if part.reply() != Some(RESERVED) {
             return false;
         }
-        let mut message = Vec::new();
-        LinkMessage::Take.encode_into(&mut message);
-        part.state = PartState::Sent(self.upstream.send(notifier, &message.into(), 1));
+        let message = encode_message(LinkMessage::Take);
+        part.state = PartState::Sent(self.upstream.send(notifier, &message, 1));
         order.reopen(0, part.slot());
         order.start(PartId::default(), LinkId::NONE)
     }
@@ -161,28 +160,25 @@ pub(crate) struct RemoteBlock {
 
 impl RemoteBlock {
     /// Marks the client as blocked.
-    pub(crate) fn begin(
-        hub: &Arc<Hub>,
-        client: &Arc<Client>,
-        command: RemoteBlockingCommand,
-    ) -> Self {
+    pub(crate) fn begin(context: &GatewayContext<'_>, command: RemoteBlockingCommand) -> Box<Self> {
+        let client = &context.session.client;
         client
             .last_command
-            .store(command.command().id as u32, Ordering::Relaxed);
-        Self {
-            waiter: RemoteWaiter::register(hub, client),
+            .store(command.command.id as u32, Ordering::Relaxed);
+        Box::new(Self {
+            waiter: RemoteWaiter::register(&context.worker.hub, client),
             command,
             last_id_requests: Vec::new(),
             unblock_reason: None,
             unblock_request: None,
             unblock_was_early: false,
             denial: None,
-        }
+        })
     }
 
     /// Time at which the command's timeout expires.
     pub(crate) fn deadline(&self) -> Option<UnixTime> {
-        self.command.deadline()
+        self.command.deadline
     }
 
     /// Sends the command with its remaining timeout.
@@ -221,7 +217,7 @@ impl RemoteBlock {
             return;
         }
         context.worker.refresh_now();
-        let request = AclRequest::top_level(self.command.command(), self.command.args());
+        let request = AclRequest::top_level(self.command.command, self.command.args());
         self.denial = acl::check::check(
             &context.worker.hub,
             &context.worker.state,
@@ -244,12 +240,7 @@ impl RemoteBlock {
     /// during the wait. An element that was popped at that moment is delivered, because it would be
     /// lost otherwise.
     pub(crate) fn report_denial(&self, request: &mut PendingRequest) {
-        let only_reads = self
-            .command
-            .command()
-            .spec
-            .blocking
-            .is_some_and(|rule| rule.waits_for == WaitKind::Fill);
+        let only_reads = self.command.waits_for(WaitKind::Fill);
         if let (Some(denied), [part]) = (self.denied_state(), &mut request.parts[..])
             && (only_reads
                 || part
@@ -299,7 +290,7 @@ impl RemoteBlock {
         if let Some(id) = dedicated.client_id() {
             // On the dedicated upstream, the request would wait behind the command that it should
             // end.
-            let upstream = pool.read_upstream(dedicated.upstream.key());
+            let upstream = pool.read_upstream(dedicated.upstream.key);
             self.unblock_request =
                 Some(upstream.send(notifier, &unblock_request(id, reason).into(), 1));
         }

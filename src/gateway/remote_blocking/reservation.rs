@@ -16,6 +16,7 @@ use tracing::warn;
 
 use crate::account::Account;
 use crate::call::{CallOutcome, ReplyNotifier};
+use crate::link::encode_request;
 use crate::plan::read_bulk;
 use crate::pool::UpstreamPool;
 use crate::transfer::upstream_key;
@@ -29,7 +30,7 @@ use larder_command::core::session::Session;
 use larder_command::core::spec::rules::PopRule;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
-use larder_resp::args::{Args, OwnedArgs};
+use larder_resp::args::Args;
 use larder_resp::reply::Reply;
 use larder_resp::reply_framing::split_elements;
 
@@ -62,10 +63,7 @@ pub fn reserve(
         return output.relay_owned(reply);
     };
 
-    let mut undo = Vec::new();
-    OwnedArgs::from_slices(&words)
-        .as_args()
-        .encode_into(&mut undo);
+    let undo = encode_request(&words);
     link.reservation = Some(Box::new(Reservation {
         reply,
         undo,

@@ -40,9 +40,9 @@ use tokio::task::spawn_local;
 
 use crate::account::PartReply;
 use crate::call::{CallOutcome, ReplyNotifier, UpstreamCall};
-use crate::link::Caller;
 use crate::link::reply_buffer::ReplyBuffer;
 use crate::link::socket::LinkSocket;
+use crate::link::{Caller, encode_message, encode_request, unexpected};
 use larder_base::clock::MonoTime;
 use larder_base::limits::{
     GATEWAY_IDLE, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT, GATEWAY_RETRY,
@@ -57,7 +57,7 @@ use larder_hub::Hub;
 use larder_hub::cluster::fencing::Fence;
 use larder_hub::scripting::cache::ScriptDigest;
 use larder_net::yield_task::yield_task;
-use larder_resp::args::OwnedArgs;
+
 use larder_resp::output::Output;
 use larder_resp::reply::Proto;
 
@@ -144,8 +144,9 @@ struct UpstreamState {
 
 /// Pipelined connection to another node. The module documentation has its protocol and bounds.
 pub(crate) struct Upstream {
-    hub: Arc<Hub>,
-    key: UpstreamKey,
+    pub hub: Arc<Hub>,
+    /// Its node, protocol version and database.
+    pub key: UpstreamKey,
     fence: Fence,
     state: RefCell<UpstreamState>,
 }
@@ -166,10 +167,7 @@ impl Upstream {
             state.push(None, &Bytes::from_static(HELLO_3), 1);
         }
         if key.database != 0 {
-            let mut select = Vec::new();
-            OwnedArgs::from_slices(&["SELECT", &key.database.to_string()])
-                .as_args()
-                .encode_into(&mut select);
+            let select = encode_request(&["SELECT", &key.database.to_string()]);
             state.push(None, &select.into(), 1);
         }
         if purpose == Purpose::Requests {
@@ -189,11 +187,6 @@ impl Upstream {
         upstream
     }
 
-    /// Peer address of the other node.
-    pub(crate) fn address(&self) -> SocketAddr {
-        self.key.address
-    }
-
     /// Whether this member is at the other end. A machine that loses power closes no link, and its
     /// next process has the same address.
     pub(crate) fn leads_to(&self, member: &Member) -> bool {
@@ -201,11 +194,6 @@ impl Upstream {
         let is_current =
             |peer: NodeProcess| peer.id == member.id && peer.incarnation >= member.incarnation;
         member.peer_address == self.key.address && self.state.borrow().peer.is_none_or(is_current)
-    }
-
-    /// Its node, protocol version and database.
-    pub(crate) fn key(&self) -> UpstreamKey {
-        self.key
     }
 
     /// Its present name in the order of a client's requests.
@@ -341,9 +329,7 @@ impl Upstream {
 
     #[inline(never)]
     fn send_message(&self, message: LinkMessage<'_>) {
-        let mut bytes = Vec::new();
-        message.encode_into(&mut bytes);
-        self.push(None, &bytes.into(), 1);
+        self.push(None, &encode_message(message), 1);
     }
 
     /// Ends the watch of all keys. From then on the upstream is closed when it is idle.
@@ -359,10 +345,7 @@ impl Upstream {
 
     /// Sends a script. Its reply is ignored: requests that need it report a failure.
     pub(crate) fn send_script(&self, notifier: &Rc<ReplyNotifier>, key: ScriptKey, body: &[u8]) {
-        let mut request = Vec::new();
-        OwnedArgs::from_slices(&[&b"SCRIPT"[..], b"LOAD", body])
-            .as_args()
-            .encode_into(&mut request);
+        let request = encode_request(&[&b"SCRIPT"[..], b"LOAD", body]);
         drop(self.send(notifier, &request.into(), 1));
         let synced = &mut self.state.borrow_mut().synced_scripts;
         if synced.len() >= GATEWAY_SYNCED_SCRIPTS_MAX {
@@ -559,9 +542,7 @@ impl UpstreamState {
 
     /// Queues a message, whose reply is not passed on.
     fn push_message(&mut self, message: LinkMessage<'_>) {
-        let mut bytes = Vec::new();
-        message.encode_into(&mut bytes);
-        self.push(None, &bytes.into(), 1);
+        self.push(None, &encode_message(message), 1);
         if let Some(last) = self.in_flight.back_mut() {
             last.is_refusal_ack = message == LinkMessage::AcknowledgeRefusals;
         }
@@ -589,9 +570,7 @@ impl UpstreamState {
     fn complete_next(&mut self, reply: Cow<'_, [u8]>) -> io::Result<()> {
         let Some(front) = self.in_flight.front_mut() else {
             // Unexpected reply, for example an error about a request that is too large.
-            return Err(io::Error::other(
-                String::from_utf8_lossy(&reply).trim_end().to_owned(),
-            ));
+            return Err(unexpected(&reply));
         };
 
         front.replies -= 1;
@@ -632,11 +611,7 @@ impl UpstreamState {
             (None, None) if !reply.starts_with(b"-") => {}
             // A request of the upstream itself has failed, such as SELECT. Later ones would run in
             // the wrong database or for the wrong user.
-            (None, _) => {
-                return Err(io::Error::other(
-                    String::from_utf8_lossy(&reply).trim_end().to_owned(),
-                ));
-            }
+            (None, _) => return Err(unexpected(&reply)),
         }
         Ok(())
     }

@@ -24,7 +24,7 @@ pub(super) async fn run(upstream: Rc<Upstream>) {
     {
         debug!(
             "gateway connection to {} failed: {error}",
-            upstream.address()
+            upstream.key.address
         );
     }
     upstream.fail_pending(
@@ -48,7 +48,7 @@ async fn serve(upstream: &Upstream) -> io::Result<()> {
 /// Opens the link, and waits until a worker of the other node serves it. Until then the requests
 /// stay unsent, so they can still go to another node.
 async fn open(upstream: &Upstream) -> io::Result<Box<LinkSocket>> {
-    let mut socket = connect(&upstream.hub, upstream.address()).await?;
+    let mut socket = connect(&upstream.hub, upstream.key.address).await?;
     upstream.state.borrow_mut().peer = Some(socket.peer);
 
     let node = upstream.hub.cluster.router.view().node_id;

@@ -7,8 +7,7 @@ use std::task::Context;
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget, backpressure, exceeds};
 use crate::connection::gateway::new_pipeline;
-use crate::connection::held::hold;
-use crate::connection::scratch::{Executor, Scratch, reply_buffer};
+use crate::connection::scratch::{Scratch, reply_buffer};
 use crate::connection::write_order::{Turn, check_turn};
 use larder_base::limits::{READ_BYTES, YIELD_AFTER_NS};
 use larder_command::cluster::gateway::handle_message;
@@ -66,22 +65,17 @@ impl Connection {
             output,
             ..
         } = scratch;
-        let executor = Executor {
-            worker,
-            scanned,
-            output,
-        };
         let start = self.movable.consumed;
 
         // A value can keep the buffer only if the buffer was filled for its request alone.
         let (input, consumed) = if start == 0 && input.len() > CELL_BYTES_MAX {
             let input = LongInput::new(input);
-            executor.worker.state.long_input = Some(input.clone());
-            let used = self.execute(input.as_ref(), None, executor, budget);
-            scratch.worker.state.long_input = None;
+            worker.state.long_input = Some(input.clone());
+            let used = self.execute(input.as_ref(), None, worker, scanned, output, budget);
+            worker.state.long_input = None;
             input.into_rest(used)
         } else {
-            let used = self.execute(&input[start..], None, executor, budget);
+            let used = self.execute(&input[start..], None, worker, scanned, output, budget);
             (input, start + used)
         };
 
@@ -109,14 +103,11 @@ impl Connection {
         &mut self,
         input: &[u8],
         first_key: Option<PrefetchTarget>,
-        executor: Executor<'_>,
+        worker: &mut WorkerLocal,
+        scanned: &mut ScannedRequests,
+        output: &mut Reply,
         budget: &mut TurnBudget,
     ) -> usize {
-        let Executor {
-            worker,
-            scanned,
-            output,
-        } = executor;
         worker.refresh_now();
         if let Some(key) = first_key {
             worker.lookahead.set_request_key(key);
@@ -274,12 +265,7 @@ impl Connection {
             pipeline.finish_batch(worker, reply);
         }
         worker.hold_replies_without_lease(&mut self.movable.session);
-        hold(
-            &mut self.movable.held,
-            &mut self.movable.session,
-            start,
-            reply,
-        );
+        self.movable.hold(start, reply);
         self.check_output(worker, reply.pending_bytes(), hard_bytes);
     }
 
@@ -368,23 +354,13 @@ impl Connection {
                 let args = args.to_owned();
                 // Only the session knows whether the earlier replies wait for replicas, and it is
                 // about to be parked. So they are held first.
-                hold(
-                    &mut self.movable.held,
-                    &mut self.movable.session,
-                    None,
-                    reply,
-                );
+                self.movable.hold(None, reply);
                 self.block(worker, reply, args);
                 return Attempt::Consumed;
             }
             (CommandOutcome::Offload, _) => {
                 let args = args.to_owned();
-                hold(
-                    &mut self.movable.held,
-                    &mut self.movable.session,
-                    None,
-                    reply,
-                );
+                self.movable.hold(None, reply);
                 self.offload(worker, reply, args);
                 return Attempt::Consumed;
             }
@@ -418,7 +394,12 @@ impl Connection {
             RetryReason::Wait(wait) => {
                 // The request may wait for the replies of earlier ones that the gateway has
                 // forwarded. Their arrival wakes the connection, so it needs no timer then.
-                let is_draining = self.movable.session.forwarded.as_mut().is_some_and(|order| order.drain());
+                let is_draining = self
+                    .movable
+                    .session
+                    .forwarded
+                    .as_mut()
+                    .is_some_and(|order| order.drain());
                 if !is_draining {
                     self.pause(wait);
                 }

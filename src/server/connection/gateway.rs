@@ -7,8 +7,8 @@ use super::{Connection, ConnectionState, NextStep, TurnBudget};
 use crate::connection::held::hold;
 use crate::connection::scratch::{ClientGuard, Scratch, reply_buffer};
 use larder_base::slot::Slot;
-use larder_gateway::RemoteBlockingCommand;
-use larder_gateway::{GatewayContext, Pipeline};
+
+use larder_gateway::{GatewayContext, Pipeline, RemoteBlockingCommand};
 use larder_hub::clients::flag;
 use larder_resp::reply::Reply;
 
@@ -23,6 +23,12 @@ pub(super) fn new_pipeline(waker: Option<&Waker>, guard: &ClientGuard) -> Box<Pi
 }
 
 impl Connection {
+    /// Whether the connection has a pipeline for which `test` holds.
+    #[inline(always)]
+    pub(super) fn pipeline_is(&self, test: impl FnOnce(&Pipeline) -> bool) -> bool {
+        self.pipeline.as_deref().is_some_and(test)
+    }
+
     /// Writes the replies that have arrived from other nodes.
     pub(super) fn collect_remote_replies(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) {
         let is_leaving = self.is_leaving();
@@ -54,7 +60,7 @@ impl Connection {
         {
             self.movable.state = ConnectionState::Closing;
         }
-        if pipeline.has_lease_expired() {
+        if pipeline.lease_expired {
             self.movable.state = ConnectionState::Aborted;
             scratch.output = Reply::default();
         }
@@ -88,9 +94,7 @@ impl Connection {
 
     /// Whether replies of other nodes are pending.
     pub(super) fn awaits_remote_replies(&self) -> bool {
-        self.pipeline
-            .as_ref()
-            .is_some_and(|pipeline| pipeline.has_pending())
+        self.pipeline_is(Pipeline::has_pending)
     }
 
     /// Keeps the messages of a client that caches keys behind the pending replies. Returns false if
@@ -132,10 +136,9 @@ impl Connection {
         slot: Option<Slot>,
         command: RemoteBlockingCommand,
     ) {
-        let Some(pipeline) = &mut self.pipeline else {
+        let (Some(pipeline), Some(slot)) = (&mut self.pipeline, slot) else {
             return;
         };
-        let Some(slot) = slot else { return };
         let Scratch { worker, output, .. } = scratch;
         let reply = reply_buffer(&mut self.movable.unsent, output, self.movable.protocol);
         let mut context = GatewayContext {

@@ -76,7 +76,7 @@ use crate::connection::gateway::new_pipeline;
 use crate::connection::held::held_bytes;
 use crate::connection::movable::MovableState;
 use crate::connection::pause::Pause;
-use crate::connection::scratch::{ClientGuard, Scratch, reply_buffer};
+use crate::connection::scratch::{ClientGuard, Scratch};
 use crate::connection::write_order::WaitingWrites;
 
 /// One client with its socket, polled by a `ConnectionTask`.
@@ -252,11 +252,9 @@ impl Connection {
         }
 
         // A write that has waited must not be tried again if its client has left in between.
-        if self
-            .pipeline
-            .as_ref()
-            .is_some_and(|pipeline| self.pause.is_some() || pipeline.has_retries(&self.movable.session))
-        {
+        if self.pipeline_is(|pipeline| {
+            self.pause.is_some() || pipeline.has_retries(&self.movable.session)
+        }) {
             self.movable.input_ended |= self.socket.has_ended();
             if self.pause.is_some() && self.movable.input_ended && self.drops_requests() {
                 return NextStep::Close;
@@ -368,11 +366,7 @@ impl Connection {
             return;
         }
 
-        let out = reply_buffer(
-            &mut self.movable.unsent,
-            &mut scratch.output,
-            self.movable.protocol,
-        );
+        let out = self.movable.reply_buffer(&mut scratch.output);
         self.guard
             .client
             .drain_outbox(|frame| out.raw_message(frame));
@@ -516,28 +510,22 @@ impl Connection {
         let outcome = write(&mut self.socket, cx, reply, held_bytes);
         let remaining_bytes = reply.pending_bytes();
         if remaining_bytes < previous_bytes {
+            let sent_bytes = (previous_bytes - remaining_bytes) as u64;
             stats.writes_processed.add(1);
-            stats
-                .net_output_bytes
-                .add((previous_bytes - remaining_bytes) as u64);
-            self.guard
-                .client
-                .net_output_bytes
-                .add((previous_bytes - remaining_bytes) as u64);
+            stats.net_output_bytes.add(sent_bytes);
+            self.guard.client.net_output_bytes.add(sent_bytes);
         }
 
         match outcome {
             Poll::Ready(Ok(())) => {
                 if self.movable.unsent.take().is_some() {
                     self.backpressure = Backpressure::Normal;
-                    self.guard.client.output_bytes.store(0, Ordering::Relaxed);
-                    self.guard
-                        .client
-                        .output_memory_bytes
-                        .store(0, Ordering::Relaxed);
+                    let client = &self.guard.client;
+                    client.output_bytes.store(0, Ordering::Relaxed);
+                    client.output_memory_bytes.store(0, Ordering::Relaxed);
                     // A request that waits for memory has yet to build its reply.
                     if self.movable.needed_reply_bytes.is_none() {
-                        self.guard.client.set(flag::AWAITS_REMOVED, false);
+                        client.set(flag::AWAITS_REMOVED, false);
                     }
                 }
             }

@@ -2,9 +2,11 @@
 
 use super::ConnectionState;
 use crate::connection::blocking::request::BlockedRequest;
-use crate::connection::held::HeldReplies;
+use crate::connection::held::{HeldReplies, hold};
+use crate::connection::scratch::reply_buffer;
 use larder_command::core::session::Session;
 use larder_hub::cluster::fencing::Fence;
+use larder_resp::output::OutputMark;
 use larder_resp::reply::{Proto, Reply};
 use larder_resp::request::Scanner;
 
@@ -37,6 +39,24 @@ pub(super) struct MovableState {
 }
 
 impl MovableState {
+    /// Holds the replies from `start` on, if they await replicas. See [`hold`].
+    #[inline(always)]
+    pub(super) fn hold(&mut self, start: Option<OutputMark>, reply: &Reply) {
+        hold(&mut self.held, &mut self.session, start, reply);
+    }
+
+    /// The buffer for the next reply. See [`reply_buffer`].
+    #[inline(always)]
+    pub(super) fn reply_buffer<'a>(&'a mut self, output: &'a mut Reply) -> &'a mut Reply {
+        reply_buffer(&mut self.unsent, output, self.protocol)
+    }
+
+    /// Takes the session to park it, and leaves a placeholder.
+    pub(super) fn take_session(&mut self) -> Session {
+        let placeholder = self.session.placeholder();
+        std::mem::replace(&mut self.session, placeholder)
+    }
+
     /// The state of a new connection.
     pub(crate) fn new(session: Session, fence: Option<Fence>) -> Self {
         Self {

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget, exceeds};
 use crate::connection::movable::MovableState;
-use crate::connection::scratch::{Executor, Scratch, reply_buffer};
+use crate::connection::scratch::Scratch;
 use larder_base::limits::{READ_BYTES, READ_GROWTH_BYTES, READ_MIN_BYTES};
 use larder_command::core::context::WorkerLocal;
 use larder_command::dispatch::prefetch::Access;
@@ -81,16 +81,7 @@ impl Connection {
             }
         }
 
-        let used = self.execute(
-            &input[..length],
-            None,
-            Executor {
-                worker,
-                scanned,
-                output,
-            },
-            budget,
-        );
+        let used = self.execute(&input[..length], None, worker, scanned, output, budget);
         if used < length {
             self.buffer_input(&input[used..length]);
         }
@@ -126,13 +117,9 @@ impl Connection {
 
         // Messages from other threads may have filled or closed the socket in between.
         let is_ready = self.movable.state == ConnectionState::Open && self.movable.unsent.is_none();
-        let executor = Executor {
-            worker,
-            scanned,
-            output,
-        };
+
         let used = if is_ready {
-            self.execute(&input, Some(key), executor, budget)
+            self.execute(&input, Some(key), worker, scanned, output, budget)
         } else {
             0
         };
@@ -191,18 +178,16 @@ impl Connection {
     /// earlier reply is missing.
     fn check_query_limit(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) -> NextStep {
         let input_bytes = self.movable.input.len() - self.movable.consumed;
-        if !exceeds(
-            input_bytes,
-            scratch.worker.state.config().client_query_buffer_limit,
-        ) {
+        let worker = &scratch.worker;
+        let client = &self.guard.client;
+        if !exceeds(input_bytes, worker.state.config().client_query_buffer_limit) {
             return NextStep::Continue;
         }
 
-        scratch
-            .worker
+        worker
             .hub
-            .record_cut_off(&self.guard.client, Cause::QueryLimit, input_bytes);
-        scratch.worker.state.stats.query_limit_closed.add(1);
+            .record_cut_off(client, Cause::QueryLimit, input_bytes);
+        worker.state.stats.query_limit_closed.add(1);
         self.refuse_input(
             cx,
             scratch,
@@ -225,11 +210,7 @@ impl Connection {
         }
         self.movable.input = Vec::new();
         self.movable.consumed = 0;
-        let reply = reply_buffer(
-            &mut self.movable.unsent,
-            &mut scratch.output,
-            self.movable.protocol,
-        );
+        let reply = self.movable.reply_buffer(&mut scratch.output);
         reply.error(error);
         self.movable.state = state;
         self.finish_batch(cx, scratch);
@@ -377,11 +358,7 @@ impl Connection {
         }
         // The gateway's earlier requests will free their memory and wake the connection, and their
         // replies come before the error.
-        if self
-            .pipeline
-            .as_ref()
-            .is_some_and(|pipeline| pipeline.has_pending() && !pipeline.is_blocked())
-        {
+        if self.pipeline_is(|pipeline| pipeline.has_pending() && !pipeline.is_blocked()) {
             return NextStep::Wait;
         }
 

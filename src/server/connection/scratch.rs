@@ -108,14 +108,6 @@ pub struct Scratch {
     pub output: Reply,
 }
 
-/// The parts of a [`Scratch`] that the execution of requests needs, whose input may lie in another
-/// part.
-pub(crate) struct Executor<'a> {
-    pub worker: &'a mut WorkerLocal,
-    pub scanned: &'a mut ScannedRequests,
-    pub output: &'a mut Reply,
-}
-
 /// Registration of a connection with its worker and in the client list. Dropping it removes both,
 /// unless the connection has moved to another thread.
 pub struct ClientGuard {

@@ -26,6 +26,7 @@ use crate::net::socket::ClientSocket;
 use larder_base::rng::Rng;
 use larder_command::core::wait::Wait;
 use larder_command::dispatch::execute::close_session;
+use larder_gateway::Pipeline;
 use larder_hub::clients::Client;
 use larder_resp::reply::Reply;
 
@@ -89,16 +90,10 @@ impl ConnectionSlot {
             session, blocked, ..
         } = &connection.movable;
         match timing {
-            HandoffTiming::Now => !connection
-                .pipeline
-                .as_ref()
-                .is_some_and(|pipeline| pipeline.is_blocked()),
+            HandoffTiming::Now => !connection.pipeline_is(Pipeline::is_blocked),
             HandoffTiming::WhenAnswered => !connection.awaits_remote_replies(),
             HandoffTiming::Unnoticed => {
-                let is_remote = connection
-                    .pipeline
-                    .as_ref()
-                    .is_some_and(|pipeline| !pipeline.is_detached());
+                let is_remote = connection.pipeline_is(|pipeline| !pipeline.is_detached());
                 !is_remote
                     && blocked.is_none()
                     && connection.pause.is_none()
@@ -271,14 +266,12 @@ impl Connection {
 
 /// Releases all that refers to the session of a closed connection.
 fn end_session(guard: &ClientGuard, movable: MovableState) {
-    let MovableState {
-        session, blocked, ..
-    } = movable;
     let hub = &guard.context.hub;
     // In a wait the session is parked, and the connection has a placeholder.
-    let mut session = blocked
+    let mut session = movable
+        .blocked
         .and_then(|blocked| blocked.abandon(hub))
-        .unwrap_or(session);
+        .unwrap_or(movable.session);
     guard.context.end_subscriptions(
         Arc::clone(&guard.client),
         mem::take(&mut session.subscriptions),

@@ -10,7 +10,6 @@
 
 pub(super) mod request;
 
-use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Context;
@@ -21,7 +20,7 @@ use tokio::time::{Sleep, sleep};
 use super::{Connection, ConnectionState, NextStep, TurnBudget};
 use crate::connection::blocking::request::BlockedRequest;
 use crate::connection::held::hold;
-use crate::connection::scratch::{Scratch, reply_buffer};
+use crate::connection::scratch::Scratch;
 use crate::connection::write_order::WaitingWrites;
 use larder_base::clock::UnixTime;
 use larder_cluster::slot_set::SlotSet;
@@ -52,11 +51,9 @@ impl Connection {
         let Some((entry, slot)) = command else { return };
         let Some(waiter) = wait.waiter else { return };
 
-        let placeholder = self.movable.session.placeholder();
-        let own_reply = self.late_reply(worker.state.config(), reply.proto());
         let parked = Box::new(ParkedCommand {
-            session: mem::replace(&mut self.movable.session, placeholder),
-            reply: own_reply,
+            reply: self.late_reply(worker.state.config(), reply.proto()),
+            session: self.movable.take_session(),
             args: wait.args.unwrap_or(args),
             command: entry,
             slot,
@@ -104,11 +101,10 @@ impl Connection {
         );
 
         let waiter = Waiter::for_offload(&self.guard.client);
-        let placeholder = self.movable.session.placeholder();
-        let own_reply = self.late_reply(worker.state.config(), reply.proto());
+
         let parked = Box::new(ParkedCommand {
-            session: mem::replace(&mut self.movable.session, placeholder),
-            reply: own_reply,
+            reply: self.late_reply(worker.state.config(), reply.proto()),
+            session: self.movable.take_session(),
             args,
             command: entry,
             slot,
@@ -230,7 +226,7 @@ impl Connection {
         scratch: &mut Scratch,
         parked: Option<Box<ParkedCommand>>,
     ) {
-        self.clear_blocked(scratch);
+        self.clear_blocked(&scratch.worker);
         let Some(mut parked) = parked else {
             self.movable.state = ConnectionState::Aborted;
             return;
@@ -269,11 +265,7 @@ impl Connection {
             return;
         };
 
-        scratch
-            .worker
-            .hub
-            .clients
-            .set_blocked(&self.guard.client, false);
+        self.clear_blocked(&scratch.worker);
         scratch.worker.refresh_now();
         self.movable.session = parked.session;
         self.movable.session.queue_ticket = Some((blocked.waiter.ticket, blocked.deadline_ms));
@@ -287,8 +279,7 @@ impl Connection {
         ) {
             CommandOutcome::Blocked => self.block(&mut scratch.worker, &reply, parked.args),
             CommandOutcome::Retry(reason) => {
-                let placeholder = self.movable.session.placeholder();
-                let session = mem::replace(&mut self.movable.session, placeholder);
+                let session = self.movable.take_session();
                 self.movable.blocked = Some(BlockedRequest {
                     retry: Some(Box::new(ParkedCommand { session, ..parked })),
                     ..blocked
@@ -300,11 +291,11 @@ impl Connection {
             }
             CommandOutcome::Remote(_) => {
                 self.movable.session.queue_ticket = None;
-                let command = RemoteBlockingCommand::after_migration(
-                    parked.command,
-                    parked.args,
-                    blocked.deadline_ms.map(UnixTime::from_millis),
-                );
+                let command = RemoteBlockingCommand {
+                    command: parked.command,
+                    args: parked.args,
+                    deadline: blocked.deadline_ms.map(UnixTime::from_millis),
+                };
                 self.block_remotely(scratch, parked.slot, command);
             }
             CommandOutcome::Offload => {
@@ -333,21 +324,13 @@ impl Connection {
         }
     }
 
-    fn clear_blocked(&mut self, scratch: &mut Scratch) {
+    fn clear_blocked(&mut self, worker: &WorkerLocal) {
         self.movable.blocked = None;
-        scratch
-            .worker
-            .hub
-            .clients
-            .set_blocked(&self.guard.client, false);
+        worker.hub.clients.set_blocked(&self.guard.client, false);
     }
 
     fn append_late_reply(&mut self, scratch: &mut Scratch, reply: Reply) {
-        let output = reply_buffer(
-            &mut self.movable.unsent,
-            &mut scratch.output,
-            self.movable.protocol,
-        );
+        let output = self.movable.reply_buffer(&mut scratch.output);
         if reply.exceeds_limit() {
             output.error(&REPLY_TOO_LARGE)
         } else {
@@ -356,11 +339,10 @@ impl Connection {
     }
 
     fn after_unblock(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch, touched_data: bool) {
-        scratch.worker.refresh_now();
-        scratch.worker.state.touched_data = touched_data;
-        scratch
-            .worker
-            .hold_replies_without_lease(&mut self.movable.session);
+        let worker = &mut scratch.worker;
+        worker.refresh_now();
+        worker.state.touched_data = touched_data;
+        worker.hold_replies_without_lease(&mut self.movable.session);
 
         let reply = self.movable.unsent.as_deref().unwrap_or(&scratch.output);
         hold(
@@ -370,16 +352,10 @@ impl Connection {
             reply,
         );
 
-        let reply_bytes = self
-            .movable
-            .unsent
-            .as_ref()
-            .map_or(scratch.output.pending_bytes(), |unsent| {
-                unsent.pending_bytes()
-            });
-        let limits = &scratch.worker.state.config().client_output_buffer_limit;
+        let reply_bytes = reply.pending_bytes();
+        let limits = &worker.state.config().client_output_buffer_limit;
         let hard_bytes = self.guard.client.output_limit(limits).hard_bytes;
-        self.check_output(&scratch.worker, reply_bytes, hard_bytes);
+        self.check_output(worker, reply_bytes, hard_bytes);
 
         match self.movable.session.closing {
             None => {}
