@@ -28,8 +28,7 @@ pub(crate) struct OwnWrites {
 }
 
 impl OwnWrites {
-    /// Returns `None` if the client wants no invalidations of its own changes. Call it before
-    /// [`record_reads`], for which the keys of a script count as cached.
+    /// Returns `None` if the client wants no invalidations of its own changes.
     pub(crate) fn of(hub: &Hub, session: &Session, args: Args<'_>) -> Option<Self> {
         let client = &session.client;
         if !client.has(flag::TRACKING) || client.has(flag::TRACKING_NOLOOP) {
@@ -43,12 +42,11 @@ impl OwnWrites {
                 spec.has(WRITE) && !spec.has_keys() && spec.group != CommandGroup::Scripting;
             // A request with malformed keys writes none.
             let _ = keys::for_each_key(spec, args, |at, flags| {
-                let key = hub.keyspace.map_of(session.db).key(&args[at]);
                 if !spec.has(READONLY)
                     && flags & RO == 0
-                    && hub.tracking.may_have_cached(client, &key)
+                    && hub.tracking.may_have_cached(client, &args[at])
                 {
-                    writes.keys.push(key.bytes.into());
+                    writes.keys.push(args[at].into());
                 }
             });
         });

@@ -19,7 +19,6 @@ use super::{PendingInvalidations, Tracking};
 use crate::clients::{Client, flag};
 use crate::tracking::invalidation::{DeliveryContext, InvalidationSender};
 use larder_base::lock::RwLock;
-use larder_store::key::Key;
 use larder_store::keyspace::Keyspace;
 use larder_store::observe::invalidation::{ModifiedKey, ModifiedKeys};
 
@@ -112,15 +111,16 @@ impl Tracking {
     }
 
     /// Whether a client that tracks may have this key in its cache.
-    pub fn may_have_cached(&self, client: &Client, key: &Key<'_>) -> bool {
-        if client.has(flag::TRACKING_BCAST) {
-            let by_client = self.prefixes_by_client.lock();
-            let mut prefixes = by_client.get(&client.id).into_iter().flatten();
-            return prefixes.any(|prefix| key.bytes.starts_with(prefix));
+    ///
+    /// The table cannot tell, because an invalidation removes the record of a read some time before
+    /// the client has the message.
+    pub fn may_have_cached(&self, client: &Client, key: &[u8]) -> bool {
+        if !client.has(flag::TRACKING_BCAST) {
+            return true;
         }
-        let reader = client.tracking_id.load(Ordering::Relaxed);
-        let table = self.shards[key.shard].table.lock();
-        table.has_reader(key.bytes, reader)
+        let by_client = self.prefixes_by_client.lock();
+        let mut prefixes = by_client.get(&client.id).into_iter().flatten();
+        prefixes.any(|prefix| key.starts_with(prefix))
     }
 
     /// Sends invalidations of keys that have changed on another node.

@@ -112,12 +112,6 @@ impl TrackedKey {
         std::iter::once(self.first_reader).chain(more).collect()
     }
 
-    fn is_read_by(&self, reader: u32) -> bool {
-        let others = self.other_readers.as_ref();
-        self.first_reader == reader
-            || others.is_some_and(|more| more.0.binary_search(&reader).is_ok())
-    }
-
     fn items(&self) -> usize {
         1 + self.other_readers.as_ref().map_or(0, |more| more.0.len())
     }
@@ -221,12 +215,6 @@ impl TrackingTable {
         self.index[Self::index_part(hash)]
             .find(hash, |&at| self.entry(at).key.bytes() == key)
             .copied()
-    }
-
-    /// Whether this client has read the key since its last invalidation.
-    pub(crate) fn has_reader(&self, key: &[u8], reader: u32) -> bool {
-        let found = self.find(key, self.hasher.hash_one(key));
-        found.is_some_and(|at| self.entry(at).is_read_by(reader))
     }
 
     /// Records that a client has read a key. `age` numbers a new key; `is_gone` detects

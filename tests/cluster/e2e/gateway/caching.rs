@@ -110,6 +110,34 @@ fn a_clients_own_write_is_invalidated_before_its_next_reply() {
     }
 }
 
+/// The first read on another node invalidates all keys. That removes the records of the reads in
+/// many steps, and tells the client only after the last one.
+#[test]
+fn a_clients_own_write_is_invalidated_while_all_keys_are() {
+    let cluster = start(&[]);
+    let mut client = connect(&cluster, 0).hello3();
+    client.check("CLIENT TRACKING ON", "OK");
+    let local = key_of(&cluster, 0);
+    for chunk in 0..200 {
+        let keys: Vec<String> = (0..1000)
+            .map(|at| format!("{{{local}}}{chunk}:{at}"))
+            .collect();
+        client.line(&format!("EXISTS {}", keys.join(" ")));
+    }
+
+    let mut cached: Vec<String> = (0..KEYS).map(|number| format!("key:{number}")).collect();
+    client.line(&format!("MGET {}", cached.join(" ")));
+    while let Some(key) = cached.last().cloned() {
+        client.send_raw(format!("SET {key} 1\r\nGET {{{key}}}:next\r\n").as_bytes());
+        assert!(!client.reply().is_error() && !client.reply().is_error());
+        for message in client.pushes.drain(..) {
+            let changed = changed_keys(&message);
+            cached.retain(|key| changed.as_ref().is_some_and(|keys| !keys.contains(key)));
+        }
+        assert!(!cached.contains(&key), "{key} is still cached");
+    }
+}
+
 #[test]
 #[ignore = "nightly"]
 fn only_the_wanted_keys_are_tracked() {
