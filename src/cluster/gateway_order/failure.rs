@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use crate::id::NodeId;
 
 /// The reason why an attempt has no reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Failure {
     /// The request has not run, because this other node owns the slot.
     Moved(NodeId),

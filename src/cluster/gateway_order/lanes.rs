@@ -42,8 +42,8 @@ pub(super) struct Lanes(HashMap<Slot, Lane, RandomState>);
 
 impl Lanes {
     #[inline]
-    pub(super) fn contains(&self, slot: Slot) -> bool {
-        self.0.contains_key(&slot)
+    pub(super) fn has_in_flight(&self, slot: Slot) -> bool {
+        self.0.get(&slot).is_some_and(|lane| lane.in_flight > 0)
     }
 
     #[inline]

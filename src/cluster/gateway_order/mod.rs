@@ -136,7 +136,7 @@ impl Order {
     /// Whether an [admitted](Self::admits_next) request of this slot may run in place.
     #[inline]
     pub fn admits_here(&self, slot: Slot) -> bool {
-        !self.lanes.contains(slot)
+        !self.lanes.has_in_flight(slot)
     }
 
     /// Whether a request has written since none was pending.
@@ -374,7 +374,8 @@ impl Order {
     /// Whether all parts of the first request are done.
     #[inline]
     pub fn may_reply(&self) -> bool {
-        let is_done = |request: &Request| request.parts.iter().all(|part| part.state == State::Done);
+        let is_done =
+            |request: &Request| request.parts.iter().all(|part| part.state == State::Done);
         self.requests.front().is_some_and(is_done)
     }
 

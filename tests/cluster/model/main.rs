@@ -12,6 +12,7 @@
 mod absences;
 mod bootstrap;
 mod copies;
+mod gateway_order;
 mod journals;
 mod lease_times;
 mod leases;
@@ -27,6 +28,7 @@ use std::time::Instant;
 use absences::Absences;
 use bootstrap::{ColdStart, Names};
 use copies::{Copies, Scenario};
+use gateway_order::{GatewayOrder, Mistake, Request};
 use journals::Journals;
 use larder_cluster::copies::CopyState;
 use larder_cluster::gateway_order::failure::{Failure, RequestClass};
@@ -140,7 +142,10 @@ where
     M::Action: Clone + Debug + PartialEq,
 {
     let (broken, _) = explore(name, model, Some(20 * STATES_MAX));
-    assert!(broken.is_some(), "without {name} no fault is reachable");
+    let Some(violation) = broken else {
+        panic!("without {name} no fault is reachable");
+    };
+    println!("{name} violates this: {violation}");
 }
 
 #[test]
@@ -501,6 +506,53 @@ fn a_replica_takes_a_slot_over_with_all_keys_or_none() {
 fn a_lease_ends_at_its_holder_first_if_the_clocks_differ_by_a_tenth() {
     holds_within("times of leases", LeaseTimes::new(10), None);
     breaks("similar clocks", LeaseTimes::new(15));
+}
+
+/// Pipelines for the model of the gateway, with the slots of each request. The last two have
+/// millions of states, and are explored only with `LARDER_TEST_FULL=1`.
+const PIPELINES: [&[Request]; 5] = {
+    use gateway_order::Command::{Alone, Eval, Get, Incr, Set};
+    [
+        &[(Set, &[0]), (Set, &[0]), (Get, &[0])],
+        &[(Get, &[0]), (Set, &[0]), (Incr, &[0])],
+        &[(Set, &[1]), (Set, &[0]), (Alone, &[0])],
+        &[(Incr, &[0]), (Set, &[1, 0]), (Eval, &[0])],
+        &[(Set, &[0]), (Get, &[0]), (Set, &[0, 1])],
+    ]
+};
+
+#[test]
+fn the_gateway_keeps_the_order_of_each_slot() {
+    let is_full = std::env::var_os("LARDER_TEST_FULL").is_some();
+    let count = if is_full { PIPELINES.len() } else { 3 };
+    for requests in &PIPELINES[..count] {
+        let model = GatewayOrder {
+            requests,
+            faults: 2,
+            mistake: None,
+        };
+        holds_within(&format!("{requests:?}"), model, None);
+    }
+}
+
+#[test]
+fn a_mistake_in_the_order_of_the_gateway_is_found() {
+    for mistake in [
+        Mistake::IgnoreNewOwner,
+        Mistake::IgnoreNewLink,
+        Mistake::IgnoreLinkKind,
+        Mistake::PassErrorOn,
+        Mistake::IgnoreAcknowledgement,
+        Mistake::ForgetRefusal,
+        Mistake::RunHereUnasked,
+    ] {
+        let model = GatewayOrder {
+            requests: PIPELINES[usize::from(mistake == Mistake::IgnoreLinkKind)],
+            faults: 2,
+            mistake: Some(mistake),
+        };
+        breaks(&format!("{mistake:?}"), model);
+    }
 }
 
 #[test]
