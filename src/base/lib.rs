@@ -10,6 +10,7 @@
 //! format   levels of the cluster's formats   os/          all that differs between Linux and macOS
 //! rules/   options for keys with a prefix    budget/      the rules of memory, eviction policies
 //! sort/    one sort for all cold callers     invariant    checks that a release makes, too
+//! wait     why a request waits, and its rule
 //! ```
 #![warn(unreachable_pub)]
 
@@ -31,3 +32,4 @@ pub mod slot;
 pub mod sort;
 pub mod text;
 pub mod version;
+pub mod wait;

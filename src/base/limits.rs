@@ -147,7 +147,7 @@ pub const REPLICAS_MAX: usize = 3;
 pub const FLUSHED_IN_PLACE_MAX: usize = 100_000;
 /// Longest pause of a command during a migration's commit. The command then fails.
 pub const MIGRATION_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Retry interval of a paused command that is not woken.
+/// Retry interval of a waiting request whose rule says that it polls.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Requests with scripts queued for the thread that runs long ones. Further requests are retried
 /// later.

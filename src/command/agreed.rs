@@ -14,9 +14,9 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use crate::core::context::Cx;
-use crate::core::session::Progress;
-use crate::core::session::Proposal;
-use crate::core::wait::Wait;
+use crate::core::wait::Progress;
+use crate::core::wait::Proposal;
+use larder_base::wait::Wait;
 use larder_cluster::slot_table::ChangeError;
 use larder_cluster::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
 use larder_hub::cluster::AdminError;
@@ -82,16 +82,16 @@ fn budget_bytes(kind: &str, urgency: Urgency) -> usize {
 pub(crate) type Entries = Vec<(String, Option<Arc<[u8]>>)>;
 
 /// Changes settings of one kind to the entries that `plan` derives from the state of this node.
-/// Returns the number of these entries, or `None` if the command must retry.
+/// Returns the number of these entries.
 ///
 /// # Errors
 /// Those of `plan`; the command is part of a transaction; the settings would be too large; no
-/// leader responds.
+/// leader responds; the command must wait for the decision.
 pub(crate) fn change(
     cx: &mut Cx<'_>,
     kind: &str,
     plan: impl FnOnce(&mut Cx<'_>) -> Result<Entries, Error>,
-) -> Result<Option<usize>, Error> {
+) -> Result<usize, Error> {
     carry_out(cx, kind, |cx| {
         Ok(Plan {
             entries: plan(cx)?,
@@ -107,7 +107,7 @@ pub(crate) fn change(
 pub(crate) fn change_users(
     cx: &mut Cx<'_>,
     plan: impl FnOnce(&mut Cx<'_>) -> Result<Plan, Error>,
-) -> Result<Option<usize>, Error> {
+) -> Result<usize, Error> {
     carry_out(cx, USERS, plan)
 }
 
@@ -115,30 +115,30 @@ fn carry_out(
     cx: &mut Cx<'_>,
     kind: &str,
     plan: impl FnOnce(&mut Cx<'_>) -> Result<Plan, Error>,
-) -> Result<Option<usize>, Error> {
+) -> Result<usize, Error> {
     if cx.data.keeps_locks {
         return Err(Error::err(format_args!(
             "{kind} of a cluster cannot change inside a transaction"
         )));
     }
 
-    if let Some(Progress::Proposal(proposal)) = &mut cx.session.progress {
+    if let Some(Progress::Proposal(proposal)) = &mut cx.session.waiting_mut().progress {
         match proposal.outcome.poll() {
-            Some(Ok(())) => return Ok(Some(proposal.entries)),
+            Some(Ok(())) => return Ok(proposal.entries),
             // Another change came first, so the next plan starts from its result.
-            Some(Err(AdminError::Rejected(ChangeError::Outdated))) => cx.session.progress = None,
+            Some(Err(AdminError::Rejected(ChangeError::Outdated))) => {
+                cx.session.waiting_mut().progress = None
+            }
             Some(Err(error)) => return Err(refusal(kind, error)),
             None => {}
         }
     } else if cx.session.has_forwarded() {
         // The requests that a gateway has forwarded before this one must run with the old settings.
-        cx.wait_for(Wait::Forwarded);
-        return Ok(None);
+        return Err(Error::wait(Wait::Forwarded));
     } else if let Some(proposal) = propose(cx, kind, plan)? {
-        cx.session.progress = Some(Progress::Proposal(Box::new(proposal)));
+        cx.session.waiting_mut().progress = Some(Progress::Proposal(Box::new(proposal)));
     }
-    cx.wait_for(Wait::Proposal);
-    Ok(None)
+    Err(Error::wait(Wait::Proposal))
 }
 
 /// Returns `None` if the command must wait for an earlier change of its kind.
@@ -151,9 +151,13 @@ fn propose(
     // All waiting commands fail together. Otherwise the last one would wait for the timeouts of all
     // others.
     let submissions_without_leader = cx.hub.cluster.submissions_without_leader();
-    let progress = cx.session.progress.get_or_insert(Progress::BehindProposal {
-        submissions_without_leader,
-    });
+    let progress = cx
+        .session
+        .waiting_mut()
+        .progress
+        .get_or_insert(Progress::BehindProposal {
+            submissions_without_leader,
+        });
     if matches!(progress, Progress::BehindProposal { submissions_without_leader: before } if *before != submissions_without_leader)
     {
         return Err(refusal(kind, AdminError::NoLeader));

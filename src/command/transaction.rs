@@ -167,7 +167,7 @@ fn exec(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         .store(-1, Ordering::Relaxed);
     let result = run_transaction(cx, transaction);
     locks::unlock(cx);
-    if cx.retry.is_some() {
+    if matches!(result, Err(Error::Retry(_))) {
         return result;
     }
     cx.session.client.queued_bytes.store(0, Ordering::Relaxed);
@@ -182,7 +182,7 @@ fn run_transaction(cx: &mut Cx<'_>, transaction: Transaction) -> Result<(), Erro
             .map_or(Error::ExecAbort, |error| Error::exec_aborted_by(&error)));
     }
     let result = lock_and_run(cx, &transaction);
-    if cx.retry.is_some() {
+    if matches!(result, Err(Error::Retry(_))) {
         cx.session.client.set(flag::MULTI, true);
         cx.session
             .client

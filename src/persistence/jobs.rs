@@ -17,8 +17,8 @@ use crate::redis::serve;
 use crate::save::{Recipient, SaveOptions};
 use crate::stop;
 use larder_base::clock::UnixTime;
+use larder_base::wait::WakeEvent;
 use larder_hub::Hub;
-use larder_hub::clients::sleepers::WakeEvent;
 use larder_hub::mailboxes::persistence::{PrimaryLink, Restriction, SavePace};
 use larder_hub::memory::allocator;
 

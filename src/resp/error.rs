@@ -6,6 +6,7 @@
 //! returns an error has changed nothing and written no reply.
 
 use crate::args::Args;
+use larder_base::wait::{RetryReason, Wait};
 use std::borrow::Cow;
 use std::fmt;
 
@@ -17,7 +18,8 @@ const CODE_MAX_BYTES: usize = 30;
 /// Declares the errors with a fixed text.
 macro_rules! errors {
     ($($(#[$doc:meta])* $name:ident => $text:literal,)*) => {
-        /// An error reply. `Display` formats its line.
+        /// An error reply, or the reason why a request has no reply yet. `Display` formats its
+        /// line.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Error {
             $(#[doc = concat!("`", $text, "`")] $name,)*
@@ -43,6 +45,10 @@ macro_rules! errors {
             Fixed(&'static str),
             /// A formatted line, including the code.
             Custom(String),
+            /// No reply: the request must run again.
+            Retry(RetryReason),
+            /// No reply: the script must start again on the thread for long scripts.
+            Offload,
         }
 
         impl Error {
@@ -51,6 +57,7 @@ macro_rules! errors {
                 match self {
                     $(Self::$name => Some($text),)*
                     Self::Fixed(text) => Some(text),
+                    Self::Retry(_) | Self::Offload => Some("TRYAGAIN the command cannot wait here"),
                     _ => None,
                 }
             }
@@ -160,6 +167,16 @@ errors! {
 }
 
 impl Error {
+    /// Lets the request wait and run again.
+    pub const fn wait(wait: Wait) -> Self {
+        Self::Retry(RetryReason::Wait(wait))
+    }
+
+    /// Whether the request has not failed, but runs again.
+    pub const fn runs_again(&self) -> bool {
+        matches!(self, Self::Retry(_) | Self::Offload)
+    }
+
     /// The reply to an EXEC that runs nothing because of `cause`.
     pub fn exec_aborted_by(cause: &Self) -> Self {
         let cause = cause.to_string();

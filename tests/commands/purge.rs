@@ -236,7 +236,7 @@ fn purges_wait_in_a_bounded_queue_and_end_without_their_clients() {
     hub.replication.set_lagging(0, true);
     for _ in 0..PURGES_MAX {
         assert_eq!(server.try_line("PURGE PREFIX a"), None);
-        server.session.progress = None;
+        server.session.waiting_mut().progress = None;
     }
     assert!(
         server

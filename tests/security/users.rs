@@ -3,7 +3,7 @@
 use std::fs;
 
 use larder::base::rng::Rng;
-use larder::command::core::session::{Progress, Proposal};
+use larder::command::core::wait::{Progress, Proposal};
 use larder::command::families;
 use larder::config::Config;
 use larder::hub::cluster::AdminOutcome;
@@ -320,7 +320,7 @@ fn a_pending_proposal_exempts_only_its_command_and_ends_with_an_error() {
         .id;
     for (line, reply) in [("GET k", "-NOPERM"), ("ACL SETUSER ann invalid", "-ERR")] {
         let outcome = AdminOutcome(tokio::sync::oneshot::channel().1);
-        server.session.progress = Some(Progress::Proposal(Box::new(Proposal {
+        server.session.waiting_mut().progress = Some(Progress::Proposal(Box::new(Proposal {
             outcome,
             entries: 1,
             command,

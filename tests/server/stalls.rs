@@ -70,6 +70,13 @@ fn a_client_that_leaves_while_a_script_holds_its_key_loses_no_write() {
     });
 }
 
+#[test]
+fn the_writes_of_clients_that_have_all_left_keep_their_order() {
+    for lead in [Lead::Nothing, Lead::Read] {
+        on_a_server(|stage| stage.assert_leavers_keep_their_order(lead));
+    }
+}
+
 /// Waits until so many clients wait, for a script of their own or for their turn.
 fn await_blocked(control: &mut Client, clients: usize) {
     wait_until("the requests wait", || {

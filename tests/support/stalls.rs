@@ -170,6 +170,42 @@ impl Stage {
         }
     }
 
+    /// Clients time out behind a script that holds their keys. Each then writes on two further
+    /// connections, and leaves those, too. Panics unless all writes run in their order.
+    pub fn assert_leavers_keep_their_order(&self, lead: Lead) {
+        let mut reader = self.connect(self.entrance);
+        let mut pool = self.pool(self.entrance, 12);
+        let stall = self.begin(SlowCommand::ReadingScriptOnTheirSlot, &mut pool);
+
+        // The bits of a client's number choose the workers of its three connections.
+        let keys = [0, 1, 2, 3, 4, 5, 6, 7].map(|bits| format!("{{{}}}:{lead:?}:{bits}", self.tag));
+        for attempt in 0..3 {
+            let mut clients = Vec::new();
+            for (bits, key) in keys.iter().enumerate() {
+                let mut client = pool.take([Place::Stalled, Place::Free][(bits >> attempt) & 1]);
+                let mut requests = Vec::new();
+                if lead == Lead::Read && attempt == 0 {
+                    requests.extend(encode(&["GET", key]));
+                }
+                requests.extend(encode(&["APPEND", key, &attempt.to_string()]));
+                client.send_raw(&requests);
+                if attempt == 2 {
+                    client.shutdown_write();
+                }
+                clients.push(client);
+            }
+            thread::sleep(TIMEOUT);
+        }
+        stall.end();
+
+        for key in keys {
+            wait_until("all three writes run", || {
+                reader.cmd(&["STRLEN", &key]).integer() == 3
+            });
+            assert_eq!(reader.cmd(&["GET", &key]).text(), "012", "{key}");
+        }
+    }
+
     fn connect(&self, address: SocketAddr) -> Client {
         let mut client = Client::connect(address).expect("a connection");
         client.check(&format!("SELECT {}", self.database), "OK");

@@ -6,11 +6,11 @@ use crate::core::client_line::client_line;
 use crate::core::context::WorkerState;
 use crate::core::keys;
 use crate::core::registry::{self, Command};
-use crate::core::session::Progress;
 use crate::core::session::{Closing, Session};
 use crate::core::spec::flags::NO_AUTH;
 use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeyFlags, UPDATE};
 use crate::core::spec::rules::{ChannelArgs, MultiRule, SentinelRule};
+use crate::core::wait::Progress;
 use crate::dispatch::redact::REDACTED;
 use larder_base::clock::UnixTime;
 use larder_base::glob;
@@ -103,7 +103,7 @@ fn check_restricted(
 ) -> Result<(), Error> {
     let AclRequest { command, args, .. } = request;
     // A command that waits for its own change of agreed settings was checked before that change.
-    let has_proposed = matches!(&session.progress, Some(Progress::Proposal(proposal)) if proposal.command == command.id);
+    let has_proposed = matches!(session.progress(), Some(Progress::Proposal(proposal)) if proposal.command == command.id);
     if command.spec.has(NO_AUTH) || has_proposed {
         return Ok(());
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::acl::check::{DenialContext, record_denial};
 use crate::core::context::Cx;
 use crate::core::session::Session;
-use crate::core::wait::Wait;
+use larder_base::wait::{Wait, left_ms};
 use larder_hub::Hub;
 use larder_hub::clients::flag;
 use larder_hub::security::audit::AuditEvent;
@@ -90,12 +90,13 @@ fn set_user(session: &mut Session, user: Arc<User>, is_authenticated: bool) {
 /// Authenticates the session. A failure leaves its user as it was.
 ///
 /// # Errors
-/// WRONGPASS. The command is marked for a retry if the connection must wait after earlier failures.
+/// WRONGPASS, or a wait after earlier failures.
 pub(crate) fn authenticate(cx: &mut Cx<'_>, name: &[u8], password: &[u8]) -> Result<(), Error> {
     if cx.now_ms < cx.session.login.next_attempt_ms {
         // A transaction cannot wait.
         if !cx.data.keeps_locks {
-            cx.wait_for(Wait::Login);
+            let left_ms = left_ms(cx.now_ms, cx.session.login.next_attempt_ms);
+            return Err(Error::wait(Wait::Login { left_ms }));
         }
         return Err(Error::WrongPass);
     }

@@ -38,14 +38,13 @@ pub(super) fn setuser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         Ok(vec![(name.to_owned(), Some(user))])
     };
     let sets_passwords = args.from_index(3).iter().any(rules::sets_passwords);
-    if change(cx, sets_passwords, plan)?.is_some() {
-        cx.hub.record_action(
-            &cx.session.client,
-            Action::new(Cause::AclSetUser, 1),
-            || [name],
-        );
-        cx.reply.ok();
-    }
+    change(cx, sets_passwords, plan)?;
+    cx.hub.record_action(
+        &cx.session.client,
+        Action::new(Cause::AclSetUser, 1),
+        || [name],
+    );
+    cx.reply.ok();
     Ok(())
 }
 
@@ -67,9 +66,7 @@ pub(super) fn deluser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             .map(|name| ((*name).to_owned(), None))
             .collect())
     };
-    let Some(count) = change(cx, false, plan)? else {
-        return Ok(());
-    };
+    let count = change(cx, false, plan)?;
     if count > 0 {
         cx.hub.record_action(
             &cx.session.client,
@@ -81,19 +78,19 @@ pub(super) fn deluser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Applies the changes that `plan` makes of the present users. Returns their number, or `None` if
-/// the command must retry. A revocation fits also if the users of a cluster have filled their
-/// budget. `sets_passwords` says whether the command has a rule for passwords.
+/// Applies the changes that `plan` makes of the present users. Returns their number. A revocation
+/// fits also if the users of a cluster have filled their budget. `sets_passwords` says whether the
+/// command has a rule for passwords.
 fn change(
     cx: &mut Cx<'_>,
     sets_passwords: bool,
     plan: impl Fn(&UserSources) -> Result<Changes, Error>,
-) -> Result<Option<usize>, Error> {
+) -> Result<usize, Error> {
     let hub = cx.hub;
     let count = if hub.cluster.is_enabled() {
         propose(cx, sets_passwords, plan)?
     } else {
-        Some(sources::change(hub, cx.session.client.id, |users| {
+        sources::change(hub, cx.session.client.id, |users| {
             let changes = plan(users)?;
             let count = changes.len();
             for (name, user) in changes {
@@ -103,7 +100,7 @@ fn change(
                 };
             }
             Ok::<_, Error>(count)
-        })?)
+        })?
     };
     notice_change(cx);
     Ok(count)
@@ -128,7 +125,7 @@ fn propose(
     cx: &mut Cx<'_>,
     sets_passwords: bool,
     plan: impl Fn(&UserSources) -> Result<Changes, Error>,
-) -> Result<Option<usize>, Error> {
+) -> Result<usize, Error> {
     agreed::change_users(cx, |cx| {
         let users = cx.hub.security.users.read(UserSources::clone);
         let mut entries = Entries::new();

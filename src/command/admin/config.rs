@@ -153,9 +153,7 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     // The agreed parameters come first: the command may have to retry while the cluster decides,
     // and must not have changed the others by then.
     if cx.hub.cluster.is_enabled() && pairs.iter().any(|(name, _)| is_agreed(name)) {
-        if agreed::change(cx, PARAMETERS, |cx| plan_agreed(cx.hub, &pairs))?.is_none() {
-            return Ok(());
-        }
+        agreed::change(cx, PARAMETERS, |cx| plan_agreed(cx.hub, &pairs))?;
         pairs.retain(|(name, _)| !is_agreed(name));
     }
 

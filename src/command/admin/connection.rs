@@ -15,13 +15,13 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ALLOW_BUSY, FAST, Flags, LOADING, NO_AUTH, NOSCRIPT, STALE};
 use crate::core::spec::rules::{GatewayRule, MultiRule, SentinelRule};
 use crate::core::spec::{CommandGroup, Spec};
-use crate::core::wait::Wait;
 use crate::data::keyspace;
 use crate::dispatch::{redact, restrictions};
 use crate::pubsub;
 use crate::transaction;
 use larder_base::limits::LABEL_MAX_BYTES;
 use larder_base::num::parse_i64;
+use larder_base::wait::Wait;
 use larder_hub::clients::{Client, flag};
 use larder_hub::mailboxes::persistence::Restriction;
 use larder_resp::args::Args;
@@ -305,7 +305,7 @@ fn ping(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         // Many applications send PING on each new connection, and an election must not fail them.
         if !cx.data.keeps_locks {
             hold_for_this_node(cx.hub, cx.session)?;
-            cx.wait_for(Wait::Outage);
+            return Err(Error::wait(Wait::Outage));
         }
         return Err(Error::ClusterDown);
     }

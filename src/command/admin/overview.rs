@@ -7,7 +7,7 @@ use crate::core::registry::{self, Command};
 use crate::core::spec::flags::{ADMIN, ALLOW_BUSY, LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::core::spec::rules::GatewayRule;
 use crate::core::spec::{CommandGroup, Spec};
-use crate::core::wait::Wait;
+use larder_base::wait::Wait;
 use larder_hub::security::user::User;
 use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::error::Error;
@@ -43,12 +43,10 @@ pub fn may_see_names(user: &User) -> bool {
 }
 
 fn overview(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    match cx.hub.try_overview() {
-        Some(overview) => {
-            let has_names = cx.session.login.user.as_deref().is_none_or(may_see_names);
-            cx.reply.bulk(&overview.json(has_names));
-        }
-        None => cx.wait_for(Wait::Overview),
-    }
+    let Some(overview) = cx.hub.try_overview() else {
+        return Err(Error::wait(Wait::Overview));
+    };
+    let has_names = cx.session.login.user.as_deref().is_none_or(may_see_names);
+    cx.reply.bulk(&overview.json(has_names));
     Ok(())
 }

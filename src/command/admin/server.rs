@@ -9,15 +9,15 @@ use crate::admin::introspect::help_row;
 use crate::cluster::fewest_replicas;
 use crate::core::context::Cx;
 use crate::core::session::Origin;
-use crate::core::session::Progress;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, FAST, LOADING, NOSCRIPT, READONLY, STALE};
 use crate::core::spec::rules::{GatewayRule, NodeMerge};
 use crate::core::spec::{CommandGroup, Spec, category};
-use crate::core::wait::Wait;
+use crate::core::wait::Progress;
 use crate::dispatch::acks;
 use larder_base::num::parse_i64;
 use larder_base::version::LARDER_VERSION;
+use larder_base::wait::Wait;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
@@ -123,11 +123,12 @@ fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let view = cx.hub.cluster.router.view();
     let in_sync = fewest_replicas(&view).len();
     let session = &mut *cx.session;
+    let is_first_attempt = session.retrying_since().is_none();
     let copies = match &mut session.origin {
         // A gateway's client may have written over any link. The in-sync count caps the replicas
         // wanted, so that WAIT cannot block a pooled link forever.
         Origin::Link(link) if !cx.data.keeps_locks => {
-            if session.retrying_since.is_none() {
+            if is_first_attempt {
                 link.awaited_writes = None;
                 acks::note_all_writes(cx.hub, &mut link.awaited_writes);
             }
@@ -160,11 +161,11 @@ fn redis_copies(cx: &mut Cx<'_>) -> Option<usize> {
     if !feed.is_open() || cx.session.via_gateway() {
         return None;
     }
-    let ticket = match cx.session.progress {
-        Some(Progress::RedisReplica { ticket }) => ticket,
+    let ticket = match cx.session.progress() {
+        Some(&Progress::RedisReplica { ticket }) => ticket,
         _ => feed.new_ticket(),
     };
-    cx.session.progress = Some(Progress::RedisReplica { ticket });
+    cx.session.waiting_mut().progress = Some(Progress::RedisReplica { ticket });
     Some(feed.is_confirmed(ticket).into())
 }
 
@@ -179,11 +180,10 @@ fn reply_or_retry(
     let has_expired = timeout_ms != 0 && waited >= Duration::from_millis(timeout_ms);
     let is_waiting = copies.is_some_and(|copies| (copies as i64) < wanted);
     if is_waiting && !has_expired && !cx.data.keeps_locks {
-        cx.wait_for(Wait::Replicas);
-        return Err(Error::SlotNotServed);
+        return Err(Error::wait(Wait::Replicas));
     }
     // The next command of a transaction or script must not find this ticket.
-    cx.session.progress = None;
+    cx.session.take_progress();
     // After a failover, the writes may be lost, and waiting does not help.
     cx.reply.integer(copies.unwrap_or(0) as i64);
     Ok(())

@@ -3,11 +3,11 @@
 use crate::admin::persistence::save::NO_DIR;
 use crate::core::context::Cx;
 use crate::core::session::Closing;
-use crate::core::session::Progress;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, ALLOW_BUSY, LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::core::spec::{CommandGroup, Spec};
-use crate::core::wait::Wait;
+use crate::core::wait::Progress;
+use larder_base::wait::Wait;
 use larder_hub::mailboxes::persistence::Ending;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder_resp::args::Args;
@@ -81,7 +81,7 @@ fn shutdown(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     }
 
-    if cx.session.progress.is_none() {
+    if cx.session.progress().is_none() {
         request(cx, &options)?;
     }
 
@@ -89,8 +89,8 @@ fn shutdown(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         // The snapshot has failed, or another client has aborted the shutdown.
         None => return Err(Error::err("Errors trying to SHUTDOWN. Check logs.")),
         Some(ShutdownMode::Saving) => {
-            cx.session.progress = Some(Progress::Shutdown);
-            cx.wait_for(Wait::Save);
+            cx.session.waiting_mut().progress = Some(Progress::Shutdown);
+            return Err(Error::wait(Wait::Save));
         }
         // As in Redis, a closed connection signals success instead of a reply.
         Some(_) => cx.session.closing = Some(Closing::AfterReply),

@@ -110,13 +110,12 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     {
         return Err(Error::err("DB index is out of range"));
     }
-    if rule_sources::change(cx, &scope, Some(options))?.is_some() {
-        cx.hub
-            .record_action(&cx.session.client, Action::new(Cause::PrefixSet, 1), || {
-                [format!("{scope}{options}")]
-            });
-        cx.reply.ok();
-    }
+    rule_sources::change(cx, &scope, Some(options))?;
+    cx.hub
+        .record_action(&cx.session.client, Action::new(Cause::PrefixSet, 1), || {
+            [format!("{scope}{options}")]
+        });
+    cx.reply.ok();
     Ok(())
 }
 
@@ -125,9 +124,7 @@ fn del(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::Syntax);
     }
     let (scope, _) = parse(args)?;
-    let Some(is_removed) = rule_sources::change(cx, &scope, None)? else {
-        return Ok(());
-    };
+    let is_removed = rule_sources::change(cx, &scope, None)?;
     if !is_removed && cx.hub.rules.load().with_scope(&scope).is_some() {
         return Err(Error::err(format_args!(
             "the rule for {scope} comes from the configuration; remove it there, or override it with PREFIX SET"

@@ -12,16 +12,16 @@ use std::sync::Arc;
 use crate::admin::introspect::help_row;
 use crate::core::context::Cx;
 use crate::core::cover::Cover;
-use crate::core::session::Progress;
-use crate::core::session::RunningPurge;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{NO_MULTI, NOSCRIPT, WRITE};
 use crate::core::spec::rules::{AuditRule, GatewayRule};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
-use crate::core::wait::Wait;
+use crate::core::wait::Progress;
+use crate::core::wait::RunningPurge;
 use crate::data::elements::checked_pattern;
 use crate::data::string::set_options::check_tags;
 use crate::dispatch::{acks, route};
+use larder_base::wait::Wait;
 use larder_hub::cache::purge::{PURGES_MAX, Purge, PurgeProgress};
 use larder_hub::events::Removal;
 use larder_resp::args::Args;
@@ -108,8 +108,8 @@ fn purge(
     args: Args<'_>,
     parse: impl FnOnce() -> Result<PurgeTarget, Error>,
 ) -> Result<(), Error> {
-    let is_new = cx.session.progress.is_none();
-    let running = match cx.session.progress.take() {
+    let is_new = cx.session.progress().is_none();
+    let running = match cx.session.take_progress() {
         Some(Progress::Purge(running)) => running,
         _ => start(cx, parse)?,
     };
@@ -120,9 +120,8 @@ fn purge(
     if is_new {
         cx.hub.purges.push(Arc::clone(&running.purge));
     }
-    cx.session.progress = Some(Progress::Purge(running));
-    cx.wait_for(Wait::Purge);
-    Ok(())
+    cx.session.waiting_mut().progress = Some(Progress::Purge(running));
+    Err(Error::wait(Wait::Purge))
 }
 
 fn start(

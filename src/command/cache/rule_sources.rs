@@ -81,7 +81,7 @@ fn replace(hub: &Hub, new: CommandRules) {
 }
 
 /// Sets or removes a rule: in a cluster at all nodes, and otherwise also in `dir`. Returns whether
-/// there was a rule to set or remove, or `None` if the command must retry.
+/// there was a rule to set or remove.
 ///
 /// # Errors
 /// There would be too many rules, the file cannot be written, or the cluster does not agree.
@@ -89,7 +89,7 @@ pub(super) fn change(
     cx: &mut Cx<'_>,
     scope: &RuleScope,
     options: Option<RuleOptions>,
-) -> Result<Option<bool>, Error> {
+) -> Result<bool, Error> {
     let hub = cx.hub;
     if hub.cluster.is_enabled() {
         let plan = |_: &mut Cx<'_>| {
@@ -103,7 +103,7 @@ pub(super) fn change(
                 is_change.then(|| (scope.to_string(), value)),
             ))
         };
-        return Ok(agreed::change(cx, RULES, plan)?.map(|entries| entries > 0));
+        return Ok(agreed::change(cx, RULES, plan)? > 0);
     }
     hub.rules.change(|present| {
         let is_change = edit(&mut present.rules, scope, options)?;
@@ -112,7 +112,7 @@ pub(super) fn change(
                 Error::err(format_args!("cannot save {}: {error}", path.display()))
             })?;
         }
-        Ok(Some(is_change))
+        Ok(is_change)
     })
 }
 

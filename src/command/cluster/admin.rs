@@ -7,11 +7,11 @@ use super::state::unknown_node;
 use super::{is_leased, my_id, require_cluster};
 use crate::admin::introspect;
 use crate::core::context::Cx;
-use crate::core::session::Progress;
-use crate::core::session::Proposal;
-use crate::core::wait::Wait;
+use crate::core::wait::Progress;
+use crate::core::wait::Proposal;
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::num::parse_i64;
+use larder_base::wait::Wait;
 use larder_cluster::forecast::Step;
 use larder_cluster::id::NodeId;
 use larder_hub::cluster::{AdminError, AdminOutcome, AdminRequest};
@@ -119,7 +119,7 @@ pub(super) fn submit(
     if cx.data.keeps_locks {
         return Err(Error::err("a cluster cannot change inside a transaction"));
     }
-    let mut proposal = match cx.session.progress.take() {
+    let mut proposal = match cx.session.take_progress() {
         Some(Progress::Proposal(proposal)) => proposal,
         _ => {
             let outcome = AdminOutcome(cx.hub.cluster.request(plan(cx)?).map_err(Error::err)?);
@@ -136,8 +136,8 @@ pub(super) fn submit(
             cx.reply.ok();
         }
         None => {
-            cx.session.progress = Some(Progress::Proposal(proposal));
-            cx.wait_for(Wait::Proposal);
+            cx.session.waiting_mut().progress = Some(Progress::Proposal(proposal));
+            return Err(Error::wait(Wait::Proposal));
         }
     }
     Ok(())

@@ -30,7 +30,7 @@ pub use topology::{fewest_replicas, own_replicas};
 
 use crate::core::context::Cx;
 use crate::core::spec::{CommandGroup, Spec};
-use crate::core::wait::Wait;
+use larder_base::wait::Wait;
 use larder_cluster::id::NodeId;
 use larder_cluster::routing::RoutingView;
 use larder_hub::Hub;
@@ -64,14 +64,13 @@ fn require_lease(cx: &mut Cx<'_>) -> Result<(), Error> {
     }
 }
 
-/// Marks the command for a retry while the node waits for a lease. A transaction cannot wait.
+/// Lets the command wait while the node waits for a lease. A transaction cannot wait.
 fn await_lease(cx: &mut Cx<'_>) -> Result<(), Error> {
     let must_wait = cx.hub.lease_state(cx.worker.config().node_timeout()) == LeaseState::Awaited
         && !cx.hub.cluster.router.is_stopped()
         && !cx.data.keeps_locks;
     if must_wait {
-        cx.wait_for(Wait::Lease);
-        return Err(Error::ClusterDown);
+        return Err(Error::wait(Wait::Lease));
     }
     Ok(())
 }

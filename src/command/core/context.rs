@@ -11,7 +11,7 @@ use std::sync::Arc;
 use crate::core::data::Data;
 use crate::core::registry::{Command, LastCommand};
 use crate::core::session::Session;
-use crate::core::wait::Wait;
+
 use crate::core::wait::pending::PendingWait;
 use crate::dispatch::prefetch::Lookahead;
 use larder_base::clock::{Clock, MonoTime, UnixTime};
@@ -331,19 +331,6 @@ impl WorkerState {
     }
 }
 
-/// Why a request must run again, and so what its connection does in between.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RetryReason {
-    /// The request waits, and runs again as the [rule](Wait::rule) of this reason says.
-    Wait(Wait),
-    /// The reply was only measured. The request runs again at once, after the connection has
-    /// reserved this much memory.
-    LongReply { needed_bytes: usize },
-    /// The request has done a slice of its work. It goes on after the worker's other clients, and
-    /// after the connection has reserved the memory, if any, for the next slice.
-    NextSlice { needed_bytes: Option<usize> },
-}
-
 /// Context of a running command.
 pub struct Cx<'a> {
     pub hub: &'a Hub,
@@ -355,12 +342,8 @@ pub struct Cx<'a> {
     pub command: &'static Command,
     /// Slot of the command's keys; `None` outside a cluster.
     pub slot: Option<Slot>,
-    /// Set if the command has changed nothing and must run again. Its result is then ignored.
-    pub retry: Option<RetryReason>,
     /// Set if the command blocks.
     pub pending_wait: Option<PendingWait>,
-    /// The script changed nothing and must run on the thread for long scripts.
-    pub must_offload: bool,
     /// The work that was done for the command before this call of its handler, such as earlier
     /// slices. The statistics add it to the time of this call.
     pub earlier_work_ns: u64,
@@ -369,12 +352,6 @@ pub struct Cx<'a> {
 }
 
 impl Cx<'_> {
-    /// Lets the command wait and run again. It must have changed nothing, and its result is
-    /// ignored.
-    pub(crate) fn wait_for(&mut self, wait: Wait) {
-        self.retry = Some(RetryReason::Wait(wait));
-    }
-
     /// [`Self::now_ms`] with the type of its clock.
     #[inline]
     pub fn unix_time(&self) -> UnixTime {

@@ -7,7 +7,7 @@
 //! - `session`: the state of a connection.
 //! - `gateway_session`, `subscriptions` and `replicated_writes`: parts of that state.
 //! - `context`: the context of a running command.
-//! - `wait`: the reasons for which a request waits, and the rule for each.
+//! - `wait`: what a waiting request keeps between its attempts.
 //! - `data` and `locked_shards`: the keys that it sees, and the locks that it holds.
 //! - `reply_memory`: takes back a reply that finds no memory.
 //! - `hot_keys`: the keys whose reads need no exclusive lock.
@@ -19,8 +19,8 @@ pub(crate) mod client_line;
 pub mod context;
 pub mod cover;
 pub(crate) mod data;
-pub mod hot_keys;
 pub mod gateway_session;
+pub mod hot_keys;
 pub mod keys;
 pub mod link;
 pub(crate) mod locked_shards;

@@ -7,12 +7,13 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
 use crate::core::link::REPLY_TOO_LARGE;
 use crate::core::registry;
 use crate::core::spec::flags::{READONLY, WRITE};
 use crate::core::spec::rules::MultiRule;
 use larder_base::limits::READ_MIN_BYTES;
+use larder_base::wait::RetryReason;
 use larder_hub::clients::{Client, flag};
 use larder_resp::error::Error;
 use larder_resp::output::OutputMark;
@@ -51,8 +52,8 @@ impl Cx<'_> {
         }
     }
 
-    /// Takes back the truncated reply that begins at `start`, and returns the error for it. The
-    /// request is marked for a retry if it can be repeated, unless it can never fit.
+    /// Takes back the truncated reply that begins at `start`, and returns the error for it. That
+    /// is a retry if the request can be repeated, unless it can never fit.
     #[cold]
     pub(crate) fn claim_reply_memory(&mut self, start: OutputMark) -> Error {
         let bytes = self.reply.take_back(start) + READ_MIN_BYTES;
@@ -62,7 +63,7 @@ impl Cx<'_> {
         }
 
         let reserved_bytes = self.session.client.reserved_bytes.load(Relaxed);
-        let was_refused = std::mem::take(&mut self.session.lacks_reply_memory);
+        let was_refused = self.session.lacks_reply_memory();
         let max_bytes = self.hub.client_bounds(self.worker.config()).request_max as usize;
         if bytes <= max_bytes && !was_refused {
             // A reply that has outgrown its reservation may do so again, so the number of attempts
@@ -72,9 +73,6 @@ impl Cx<'_> {
             } else {
                 bytes
             };
-            self.retry = Some(RetryReason::LongReply {
-                needed_bytes: bytes.min(max_bytes),
-            });
 
             if !self.command.spec.has(READONLY) {
                 self.session.client.set(flag::AWAITS_REMOVED, true);
@@ -83,6 +81,9 @@ impl Cx<'_> {
             // The next attempt counts its hits and misses again.
             self.data.hits.set(0);
             self.data.misses.set(0);
+            return Error::Retry(RetryReason::LongReply {
+                needed_bytes: bytes.min(max_bytes),
+            });
         }
         NO_ROOM
     }

@@ -1,32 +1,27 @@
 //! Connection state as commands see it. It is only data: [`transaction`](crate::transaction) and
 //! [`pubsub`](crate::pubsub) change it.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-
-use bytes::Bytes;
 
 use crate::core::gateway_session::GatewaySession;
 use crate::core::link::LinkSession;
 use crate::core::registry::Command;
 use crate::core::replicated_writes::ReplicatedWrites;
 use crate::core::subscriptions::Subscriptions;
-use larder_base::clock::{RunTime, UnixTime};
+use crate::core::wait::{Progress, QueuePlace, WaitingRequest};
+use larder_base::clock::RunTime;
+use larder_base::slot::Slot;
 use larder_cluster::gateway_order::Order;
-use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::ClientNetwork;
 use larder_config::Config;
-use larder_hub::cache::purge::Purge;
 use larder_hub::clients::{Client, flag};
-use larder_hub::cluster::AdminOutcome;
 use larder_hub::security::user::{User, user_id};
 use larder_rdb::version::RdbVersion;
 use larder_resp::args::OwnedArgs;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_store::index::scan::BucketCursor;
 use larder_store::observe::fill_leases::ConnectionId;
 
 /// When to close the connection.
@@ -106,28 +101,6 @@ impl CachingState {
     }
 }
 
-/// Work that the next request has begun, and that its next attempt continues.
-pub enum Progress {
-    /// SAVE waits until this number of attempts has ended.
-    Save {
-        attempts: u64,
-    },
-    /// SHUTDOWN waits for its snapshot.
-    Shutdown,
-    /// WAIT waits until a Redis replica has the writes of this ticket.
-    RedisReplica {
-        ticket: u64,
-    },
-    /// A change of the agreed settings waits for that of another command. The number is the node's
-    /// count of submissions without a leader when the wait began.
-    BehindProposal {
-        submissions_without_leader: u64,
-    },
-    Proposal(Box<Proposal>),
-    Purge(Box<RunningPurge>),
-    Listing(Box<KeyListing>),
-}
-
 /// State of a client that receives snapshots.
 #[derive(Debug, Default)]
 pub struct SnapshotSession {
@@ -139,52 +112,6 @@ pub struct SnapshotSession {
     pub port: u16,
     /// The latest RDB version that the client reads, if REPLCONF has shown it.
     pub rdb_version: Option<RdbVersion>,
-}
-
-/// A change of the cluster or of its agreed settings, for which a command waits.
-#[derive(Debug)]
-pub struct Proposal {
-    pub outcome: AdminOutcome,
-    /// Number of the settings that the command sets or removes.
-    pub entries: usize,
-    /// ID of the command.
-    pub command: usize,
-}
-
-/// A purge for whose end a command waits.
-#[derive(Debug)]
-pub struct RunningPurge {
-    pub purge: Arc<Purge>,
-    /// Version of the slot table at the start, if the reply must name the covered slots.
-    pub table_version: Option<u64>,
-    pub began: UnixTime,
-}
-
-/// A KEYS between two of its slices.
-pub struct KeyListing {
-    /// Its `listed_bytes` count the chunks until the listing is dropped.
-    pub(crate) client: Arc<Client>,
-    /// The slots to cover for a gateway.
-    pub(crate) slots: Option<SlotSet>,
-    /// Version of the slot table at the start, if there are slots to cover.
-    pub(crate) table_version: u64,
-    /// The shards that are not done.
-    pub(crate) shards: Range<usize>,
-    /// The position in the first of them.
-    pub(crate) next: BucketCursor,
-    /// The matching names as bulk strings.
-    pub(crate) chunks: Vec<Bytes>,
-    pub(crate) count: usize,
-    /// The slots of these names.
-    pub(crate) listed_slots: SlotSet,
-    /// The time of the slices so far, without the waits between them.
-    pub(crate) work_ns: u64,
-}
-
-impl Drop for KeyListing {
-    fn drop(&mut self) {
-        self.client.listed_bytes.store(0, Ordering::Relaxed);
-    }
 }
 
 /// The user of a session.
@@ -249,14 +176,8 @@ pub struct Session {
     /// Present between MULTI and EXEC.
     pub transaction: Option<Transaction>,
     pub watched: Vec<WatchedKey>,
-    /// Time since when the next command retries, because its slot is paused.
-    pub retrying_since: Option<RunTime>,
-    pub progress: Option<Progress>,
-    /// The audit log has the beginning of the next command.
-    pub is_audited: bool,
-    /// The connection could not reserve the memory that the next request has asked for. So the
-    /// request fails if it needs that memory again.
-    pub lacks_reply_memory: bool,
+    /// Present from the first wait of a request to its end.
+    pub waiting: Option<Box<WaitingRequest>>,
     pub origin: Origin,
     /// The order of the requests that were forwarded to other nodes. Present after the first one.
     pub forwarded: Option<Box<Order>>,
@@ -266,8 +187,6 @@ pub struct Session {
     pub in_script: bool,
     /// That script has run for longer than `busy-reply-threshold`.
     pub is_script_busy: bool,
-    /// Position in the queues of a blocking command that must retry, and its deadline in Unix ms.
-    pub queue_ticket: Option<(u64, Option<u64>)>,
     pub subscriptions: Subscriptions,
     /// Push messages written while CLIENT REPLY suppresses the reply.
     pub pending_pushes: Option<Box<Reply>>,
@@ -294,17 +213,13 @@ impl Session {
             reads_replicas: false,
             transaction: None,
             watched: Vec::new(),
-            retrying_since: None,
-            progress: None,
-            is_audited: false,
-            lacks_reply_memory: false,
+            waiting: None,
             origin: Origin::Client,
             forwarded: None,
             network: ClientNetwork::Internal,
             run_mode: RunMode::Direct,
             in_script: false,
             is_script_busy: false,
-            queue_ticket: None,
             subscriptions: Subscriptions::default(),
             pending_pushes: None,
             watch_flag: Arc::new(AtomicBool::new(false)),
@@ -344,21 +259,6 @@ impl Session {
         } else {
             config.spread_database().number()
         }
-    }
-
-    /// Forgets the waits of a request that has ended, so that no later request takes its outcome.
-    #[inline]
-    pub(crate) fn end_request(&mut self) {
-        self.retrying_since = None;
-        self.is_audited = false;
-        if self.progress.is_some() {
-            self.progress = None;
-        }
-    }
-
-    /// Records that the next command retries. Returns the time since its first attempt.
-    pub(crate) fn note_retry(&mut self, now: RunTime) -> Duration {
-        now.since(*self.retrying_since.get_or_insert(now))
     }
 
     /// Selects an existing database.
@@ -445,5 +345,89 @@ impl Session {
     /// Returns whether a watched key has changed.
     pub(crate) fn watch_broken(&self) -> bool {
         self.watch_flag.load(Ordering::Relaxed)
+    }
+
+    /// The state of a gateway's client. The placeholder that a connection has while its session is
+    /// parked has none.
+    #[inline]
+    pub fn gateway_mut(&mut self) -> Option<&mut GatewaySession> {
+        if let Origin::Gateway(gateway) = &mut self.origin {
+            Some(gateway)
+        } else {
+            None
+        }
+    }
+
+    /// Whether forwarded requests are pending.
+    #[inline]
+    pub(crate) fn has_forwarded(&self) -> bool {
+        self.forwarded
+            .as_ref()
+            .is_some_and(|order| !order.is_empty())
+    }
+
+    /// Whether one of the pending requests writes, or has done so.
+    #[inline]
+    pub fn has_pending_writes(&self) -> bool {
+        self.forwarded
+            .as_ref()
+            .is_some_and(|order| order.has_writes())
+    }
+
+    /// See [`GatewaySession::remote_watched_slot`]; `None` for other origins.
+    #[inline]
+    pub fn remote_watched_slot(&self) -> Option<Slot> {
+        if let Origin::Gateway(gateway) = &self.origin {
+            gateway.remote_watched_slot
+        } else {
+            None
+        }
+    }
+
+    /// The state of the current request, which is created at its first use.
+    pub fn waiting_mut(&mut self) -> &mut WaitingRequest {
+        self.waiting.get_or_insert_default()
+    }
+
+    /// The work that the current request has begun.
+    pub fn progress(&self) -> Option<&Progress> {
+        self.waiting.as_ref()?.progress.as_ref()
+    }
+
+    pub(crate) fn take_progress(&mut self) -> Option<Progress> {
+        self.waiting.as_mut()?.progress.take()
+    }
+
+    pub(crate) fn queue_place(&self) -> Option<QueuePlace> {
+        self.waiting.as_ref()?.queue_place
+    }
+
+    pub(crate) fn lacks_reply_memory(&self) -> bool {
+        let waiting = self.waiting.as_ref();
+        waiting.is_some_and(|waiting| waiting.lacks_reply_memory)
+    }
+
+    /// The time of the first [`Self::note_retry`] of the current request.
+    pub(crate) fn retrying_since(&self) -> Option<RunTime> {
+        self.waiting.as_ref()?.since
+    }
+
+    /// Records that the current request retries. Returns the time since its first attempt.
+    pub(crate) fn note_retry(&mut self, now: RunTime) -> Duration {
+        now.since(*self.waiting_mut().since.get_or_insert(now))
+    }
+
+    /// Forgets the waits of a request that has ended, so that no later request takes its outcome.
+    #[inline]
+    pub(crate) fn end_request(&mut self) {
+        if self.waiting.is_some() {
+            self.forget_waits();
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn forget_waits(&mut self) {
+        self.waiting = None;
     }
 }

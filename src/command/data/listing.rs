@@ -13,16 +13,17 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 
-use crate::core::context::{Cx, RetryReason};
+use crate::core::context::Cx;
 use crate::core::cover::Cover;
 use crate::core::data::Data;
 use crate::core::link::REPLY_TOO_LARGE;
 use crate::core::reply_memory::NO_ROOM;
-use crate::core::session::KeyListing;
-use crate::core::session::Progress;
+use crate::core::wait::KeyListing;
+use crate::core::wait::Progress;
 use crate::data::elements::checked_pattern;
 use larder_base::glob;
 use larder_base::num::parse_i64;
+use larder_base::wait::RetryReason;
 use larder_cluster::slot_set::SlotSet;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -39,13 +40,13 @@ const UNRESERVED_MAX_BYTES: usize = 2 * SLICE_BYTES;
 pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let cover = Cover::begin(cx);
     let pattern = checked_pattern(&args[1])?;
-    let is_resumed = cx.session.progress.is_some();
-    if let Some(Progress::Listing(listing)) = &cx.session.progress {
+    let is_resumed = cx.session.progress().is_some();
+    if let Some(Progress::Listing(listing)) = cx.session.progress() {
         cx.earlier_work_ns = listing.work_ns;
     }
 
-    let mut listing = match cx.session.progress.take() {
-        Some(_) if cx.session.lacks_reply_memory => return Err(NO_ROOM),
+    let mut listing = match cx.session.take_progress() {
+        Some(_) if cx.session.lacks_reply_memory() => return Err(NO_ROOM),
         Some(Progress::Listing(listing)) => listing,
         _ => Box::new(KeyListing {
             client: Arc::clone(&cx.session.client),
@@ -77,11 +78,10 @@ pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         listing.work_ns += ended_ns.saturating_sub(cx.worker.last_end_ns);
         cx.worker.last_end_ns = ended_ns;
 
-        cx.session.progress = Some(Progress::Listing(listing));
+        cx.session.waiting_mut().progress = Some(Progress::Listing(listing));
         // Each wait between two slices has a time limit of its own.
-        cx.session.retrying_since = None;
-        cx.retry = Some(RetryReason::NextSlice { needed_bytes });
-        return Ok(());
+        cx.session.waiting_mut().since = None;
+        return Err(Error::Retry(RetryReason::NextSlice { needed_bytes }));
     }
 
     // The client has the memory for these names already, so they must not be measured and repeated.

@@ -39,15 +39,20 @@ use larder_store::shard_set::ShardSet;
 /// Notes the writes of a command, whose shards must still be locked, if other nodes replicate this
 /// one.
 #[inline]
-pub(crate) fn record(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
+pub(crate) fn record(
+    cx: &mut Cx<'_>,
+    command: &Command,
+    args: &Args<'_>,
+    result: &Result<(), Error>,
+) {
     if cx.hub.replication.is_active() {
-        record_command(cx, command, *args);
+        record_command(cx, command, *args, result);
     }
 }
 
 #[inline(never)]
-fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
-    if cx.retry.is_some() || cx.must_offload || cx.pending_wait.is_some() {
+fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, result: &Result<(), Error>) {
+    if result.as_ref().is_err_and(Error::runs_again) || cx.pending_wait.is_some() {
         return;
     }
 

@@ -5,8 +5,8 @@ use std::mem::replace;
 use crate::core::context::Cx;
 use crate::core::keys;
 use crate::core::registry::Command;
-use crate::core::session::Progress;
 use crate::core::spec::rules::AuditRule;
+use crate::core::wait::Progress;
 use crate::dispatch::redact;
 use larder_hub::security::audit::AuditEvent;
 use larder_resp::args::Args;
@@ -45,11 +45,11 @@ pub(crate) fn record(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_fai
 #[cold]
 pub(crate) fn record_beginning(cx: &mut Cx<'_>, args: Args<'_>) {
     let has_effect = matches!(
-        cx.session.progress,
+        cx.session.progress(),
         Some(Progress::Purge(_) | Progress::Proposal(_) | Progress::Shutdown)
     );
     let command = cx.command;
-    if has_effect && !replace(&mut cx.session.is_audited, true) {
+    if has_effect && !replace(&mut cx.session.waiting_mut().is_audited, true) {
         write(cx, command, args, Stage::Began);
     }
 }

@@ -9,7 +9,7 @@ pub use crate::dispatch::run::CommandOutcome;
 use std::sync::atomic::Ordering;
 
 use crate::cluster::gateway;
-use crate::core::context::{RetryReason, WorkerLocal};
+use crate::core::context::WorkerLocal;
 use crate::core::registry::{self, Command};
 use crate::core::session::{Closing, ReplyMode, Session};
 use crate::core::spec::flags::DENYOOM;
@@ -20,6 +20,7 @@ use crate::dispatch::run::{AdmittedRequest, run};
 use crate::dispatch::{blocking, checks};
 use crate::{pubsub, transaction};
 use larder_base::limits::READ_BYTES;
+use larder_base::wait::RetryReason;
 use larder_hub::Hub;
 use larder_hub::clients::PauseKind;
 use larder_resp::args::Args;

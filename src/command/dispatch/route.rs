@@ -16,9 +16,9 @@ use crate::core::session::Session;
 use crate::core::spec::flags::{BLOCKING, MAY_REPLICATE, PUBSUB, READONLY, WRITE};
 use crate::core::spec::rules::{GatewayRule, MultiRule};
 use crate::core::spec::{CommandGroup, Spec};
-use crate::core::wait::Wait;
 use larder_base::limits::MIGRATION_PAUSE_MAX;
 use larder_base::slot::{Slot, slot_of};
+use larder_base::wait::Wait;
 use larder_cluster::routing::SlotLocation;
 use larder_hub::Hub;
 use larder_hub::cluster::counters::increment;
@@ -306,7 +306,7 @@ pub(crate) fn changes_all_slots(command: &Command, is_spread: bool) -> bool {
 #[cold]
 pub(crate) fn retry_or_reject(hub: &Hub, session: &mut Session) -> AdmitError {
     let counters = &hub.cluster.counters;
-    if session.retrying_since.is_none() {
+    if session.retrying_since().is_none() {
         increment(&counters.commands_paused);
     }
     if session.note_retry(hub.run_time()) < MIGRATION_PAUSE_MAX {

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use crate::admin::{latency, monitor, slowlog};
 use crate::cache::{rule_effects, sample};
-use crate::core::context::{Cx, RetryReason, WorkerLocal};
+use crate::core::context::{Cx, WorkerLocal};
 use crate::core::data::Data;
 use crate::core::registry::{self, Command};
 use crate::core::session::{RunMode, Session};
@@ -14,8 +14,9 @@ use crate::core::spec::rules::MultiRule;
 use crate::data::growth;
 use crate::dispatch::{audit, invalidation, locks, route, wait};
 use larder_base::slot::Slot;
+use larder_base::wait::RetryReason;
+use larder_base::wait::WakeEvent;
 use larder_config::Config;
-use larder_hub::clients::sleepers::WakeEvent;
 use larder_hub::clients::{OutputBufferLimit, flag};
 use larder_hub::mailboxes::persistence::Restriction;
 use larder_hub::stats::workers::WorkerStats;
@@ -79,9 +80,7 @@ pub fn run(
         reply,
         command,
         slot,
-        retry: None,
         pending_wait: None,
-        must_offload: false,
         earlier_work_ns: 0,
         now_ms,
     };
@@ -132,11 +131,11 @@ pub fn run(
     );
 
     // A request that waits has not ended, so it gets no reply and is not counted yet.
-    if let Some(reason) = cx.retry {
+    if let Err(Error::Retry(reason)) = result {
         audit::record_beginning(&mut cx, *args);
         return CommandOutcome::Retry(reason);
     }
-    if cx.must_offload {
+    if matches!(result, Err(Error::Offload)) {
         return CommandOutcome::Offload;
     }
     if stays_blocked || cx.pending_wait.is_some() {
@@ -246,7 +245,7 @@ fn call_handler(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> 
     if command.spec.has(WRITE) && result.is_ok() {
         sample::simulate_write(cx, command.spec, args);
     }
-    locks::record_effects(cx, command, args);
+    locks::record_effects(cx, command, args, &result);
     result
 }
 

@@ -15,9 +15,9 @@ use crate::core::link::PROVISIONAL;
 use crate::core::registry::Command;
 use crate::core::session::RunMode;
 use crate::core::spec::rules::TimeoutArg;
-use crate::core::wait::Wait;
 use crate::core::wait::pending::{FillWait, PendingWait, TimeoutReply};
 use larder_base::num::long_double::{self, ParsedDecimal};
+use larder_base::wait::Wait;
 use larder_hub::clients::blocked::{WaitKind, Waiter};
 use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::error::Error;
@@ -62,20 +62,20 @@ pub fn parse_timeout(text: &[u8]) -> Result<Option<u64>, Error> {
 /// Within EXEC or a script, commands do not block: this function writes the timeout reply at once.
 ///
 /// # Errors
-/// The gateway has requests of this client on other nodes. The command is marked for a retry.
+/// The gateway has requests of this client on other nodes. The command waits for them.
 pub(crate) fn block_client(cx: &mut Cx<'_>, wait: WaitRequest<'_>) -> Result<(), Error> {
     if cx.data.keeps_locks {
         wait.on_timeout.write(cx.reply);
         return Ok(());
     }
     if cx.session.has_forwarded() {
-        cx.wait_for(Wait::Forwarded);
-        return Err(Error::SlotNotServed);
+        return Err(Error::wait(Wait::Forwarded));
     }
 
     // A retried command keeps its position in the queues and its deadline.
-    let (ticket, deadline_ms) = match cx.session.queue_ticket.take() {
-        Some((ticket, deadline_ms)) => (Some(ticket), deadline_ms),
+    let waiting = cx.session.waiting.as_mut();
+    let (ticket, deadline_ms) = match waiting.and_then(|waiting| waiting.queue_place.take()) {
+        Some(place) => (Some(place.ticket), place.deadline_ms),
         None => (
             None,
             wait.timeout_ms
@@ -142,10 +142,7 @@ pub(crate) fn wait_for_fill(
     }
 
     // The read runs again at each recheck, so the deadline of its first attempt counts.
-    let first_deadline_ms = cx
-        .session
-        .queue_ticket
-        .and_then(|(_, deadline_ms)| deadline_ms);
+    let first_deadline_ms = cx.session.queue_place().and_then(|place| place.deadline_ms);
     let deadline_ms = first_deadline_ms.unwrap_or(cx.now_ms + timeout_ms);
     if deadline_ms <= cx.now_ms {
         return Ok(FillOutcome::Unawaited);
@@ -178,7 +175,7 @@ pub(crate) fn has_waited(cx: &Cx<'_>) -> bool {
         .link()
         .and_then(|link| link.client)
         .is_some_and(|client| client.is_repeating);
-    is_repeated || cx.session.run_mode == RunMode::Rerun || cx.session.queue_ticket.is_some()
+    is_repeated || cx.session.run_mode == RunMode::Rerun || cx.session.queue_place().is_some()
 }
 
 fn join_queues(cx: &mut Cx<'_>, names: &[&[u8]], ticket: Option<u64>) -> Arc<Waiter> {

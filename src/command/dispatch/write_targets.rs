@@ -65,7 +65,7 @@ impl InputWrites {
         let mut writes = Self::default();
         let mut db = Some(session.db);
         // Work that has begun, such as a purge, already has its place among the writes.
-        let mut has_begun = session.progress.is_some();
+        let mut has_begun = session.progress().is_some();
 
         loop {
             let args = match scanner.scan(input, &limits) {

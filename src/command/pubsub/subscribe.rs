@@ -10,10 +10,10 @@ use crate::core::spec::flags::{Flags, LOADING, NOSCRIPT, PUBSUB, STALE};
 use crate::core::spec::key_spec::{KeySpec, NOT_KEY};
 use crate::core::spec::rules::{ChannelArgs, GatewayRule, SentinelRule};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
-use crate::core::wait::Wait;
 use crate::data::elements::checked_pattern;
 use crate::dispatch::locks;
 use crate::pubsub::{DEPARTED, deliver_queued, push_reply};
+use larder_base::wait::Wait;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
 use larder_hub::pubsub::SubscriptionKind;
@@ -173,8 +173,7 @@ fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Resu
             .any(|name| pubsub.may_match_events(kind, name))
         && !pubsub.event_demand.request(cx.hub.clock.mono_time())
     {
-        cx.wait_for(Wait::KeyspaceEvents);
-        return Ok(());
+        return Err(Error::wait(Wait::KeyspaceEvents));
     }
 
     let word = match kind {

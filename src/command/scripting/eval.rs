@@ -167,16 +167,16 @@ pub(crate) fn parse_keys_and_argv(
 
 fn run(cx: &mut Cx<'_>, args: Args<'_>, by_digest: bool, read_only: bool) -> Result<(), Error> {
     let result = find_and_run(cx, args, by_digest, read_only);
-    if result.is_err() {
-        monitor_refused(cx, args);
+    if let Err(error) = &result {
+        monitor_refused(cx, args, error);
     }
     result
 }
 
 /// Shows MONITOR clients a script that did not start, unless it will be retried.
 /// [`ScriptRun::start`] shows the others.
-pub(crate) fn monitor_refused(cx: &mut Cx<'_>, args: Args<'_>) {
-    if cx.retry.is_none() {
+pub(crate) fn monitor_refused(cx: &mut Cx<'_>, args: Args<'_>, error: &Error) {
+    if !error.runs_again() {
         run::feed_monitors_always(cx, args);
     }
 }
@@ -261,7 +261,7 @@ fn run_compiled(
         keys,
         argv,
     };
-    let reply = run_on_engine(
+    let (reply, result) = run_on_engine(
         cx,
         engine,
         script_run,
@@ -270,10 +270,11 @@ fn run_compiled(
         |engine, host| engine.run(host, &code, input),
     );
     cache.reply = Some(reply);
-    Ok(())
+    result
 }
 
 /// Runs a script or function, writes its reply, and returns the buffer for its commands' replies.
+/// The error beside it is that of a script which must start again, and has no reply.
 ///
 /// Locked shards stay locked until the script ends. Changes that the script made to the session
 /// (SELECT) are undone.
@@ -284,7 +285,7 @@ pub(crate) fn run_on_engine<'p>(
     permissions: ScriptPermissions,
     reply: Box<Reply>,
     run: impl FnOnce(&mut Engine, &mut ScriptHost<'_, '_, 'p>) -> Result<ReturnValue, Failure>,
-) -> Box<Reply> {
+) -> (Box<Reply>, Result<(), Error>) {
     let db = cx.session.db;
     let slot = cx.slot;
     let kept_locks = cx.data.keeps_locks;
@@ -298,11 +299,16 @@ pub(crate) fn run_on_engine<'p>(
     cx.data.db = db;
     cx.data.keeps_locks = kept_locks;
     cx.slot = slot;
-    if stopped != Some(run_control::ScriptStopReason::Restart) {
-        count_stopped(cx, stopped, &outcome);
-        write_outcome(cx, outcome, errors);
-    }
-    reply
+    let result = match stopped {
+        Some(run_control::ScriptStopReason::Wait(wait)) => Err(Error::wait(wait)),
+        Some(run_control::ScriptStopReason::Offload) => Err(Error::Offload),
+        Some(run_control::ScriptStopReason::Killed) | None => {
+            count_stopped(cx, stopped, &outcome);
+            write_outcome(cx, outcome, errors);
+            Ok(())
+        }
+    };
+    (reply, result)
 }
 
 /// Counts scripts that were killed or ran out of memory.

@@ -17,7 +17,6 @@ use crate::core::keys;
 use crate::core::registry::{self, Command};
 use crate::core::session::Closing;
 use crate::core::spec::flags::{DENYOOM, MAY_REPLICATE, NOSCRIPT, READONLY, WRITE};
-use crate::core::wait::Wait;
 use crate::dispatch::acks::{self, PlannedCommand};
 use crate::dispatch::restrictions;
 use crate::dispatch::route;
@@ -25,6 +24,7 @@ use crate::dispatch::{locks, missing_database, run};
 use crate::scripting::caught_errors::CaughtErrors;
 use crate::scripting::run_control::{self, ScriptRun};
 use larder_base::slot::Slot;
+use larder_base::wait::Wait;
 use larder_cluster::routing::SlotLocation;
 use larder_hub::cluster::counters::increment;
 use larder_resp::args::Args;
@@ -378,8 +378,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
             {
                 return Ok(Some(error));
             }
-            self.cx.wait_for(Wait::Slot);
-            return Err(run_control::ScriptStopReason::Restart);
+            return Err(run_control::ScriptStopReason::Wait(Wait::Slot));
         }
         Ok(None)
     }

@@ -37,10 +37,10 @@ use std::time::Duration;
 
 use crate::core::context::Cx;
 use crate::core::session::RunMode;
-use crate::core::wait::Wait;
 use crate::dispatch::{locks, run};
 use larder_base::clock::{MonoTime, RunTime};
 use larder_base::slot::Slot;
+use larder_base::wait::Wait;
 use larder_cluster::routing::SlotRouter;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder_hub::scripting::running::{RunningScript, ScriptKind};
@@ -71,9 +71,10 @@ const RELEASE_INTERVAL_NS: u64 = 100_000_000;
 pub(crate) enum ScriptStopReason {
     /// SCRIPT KILL, FUNCTION KILL, or a shutdown.
     Killed,
-    /// The script has changed nothing and runs again: later if `Cx::retry` is set, on the
-    /// thread for long scripts if `Cx::must_offload` is. Its partial reply is dropped.
-    Restart,
+    /// The script has changed nothing, and starts again after this wait.
+    Wait(Wait),
+    /// The script has changed nothing, and starts again on the thread for long scripts.
+    Offload,
 }
 
 /// One run of a script or function.
@@ -358,16 +359,15 @@ impl<'a> ScriptRun<'a> {
     }
 }
 
-/// Marks a script that has changed nothing for a new start on the thread for long scripts.
-fn restart_on_script_thread(cx: &mut Cx<'_>) -> ScriptStopReason {
+/// Stops a script that has changed nothing for a new start on the thread for long scripts.
+fn restart_on_script_thread(cx: &Cx<'_>) -> ScriptStopReason {
     if cx.session.has_forwarded() {
-        cx.wait_for(Wait::Forwarded);
+        ScriptStopReason::Wait(Wait::Forwarded)
     } else if !cx.hub.scripting.running.has_room_to_offload() {
-        cx.wait_for(Wait::ScriptThread);
+        ScriptStopReason::Wait(Wait::ScriptThread)
     } else {
-        cx.must_offload = true;
+        ScriptStopReason::Offload
     }
-    ScriptStopReason::Restart
 }
 
 /// SCRIPT KILL and FUNCTION KILL.
@@ -380,7 +380,7 @@ pub(crate) fn kill(cx: &mut Cx<'_>, kind: ScriptKind) -> Result<(), Error> {
     // A script is not registered between its stop on a worker and its start on the thread for long
     // scripts.
     if outcome == Err(Error::NotBusy) && running.has_offloaded() && !cx.data.keeps_locks {
-        cx.wait_for(Wait::ScriptThread);
+        return Err(Error::wait(Wait::ScriptThread));
     }
     outcome?;
     cx.reply.ok();

@@ -365,10 +365,7 @@ impl Pipeline {
                 self.submit_split_transaction(context, reply, *split, kind, writes);
             }
             Route::Transfer(command) => {
-                let mut part =
-                    RequestPart::new(PartTarget::Slot(command.source_slot), Bytes::new(), 1);
-                part.state =
-                    PartState::Sent(transfer::start(context.upstreams, &self.notifier, command));
+                let part = RequestPart::new(PartTarget::Slot(command.source_slot), Bytes::new(), 1);
                 wait::record_part(
                     context.session,
                     &part,
@@ -376,7 +373,13 @@ impl Pipeline {
                 );
                 let request = PendingRequest::single(kind, part, true);
                 self.push(context, reply, scope, request);
-                context.order().start(PartId::default(), LinkId::NONE);
+
+                if let Some(id) = context.order().poll_start() {
+                    context.order().start(id, LinkId::NONE);
+                    let call = transfer::start(context.upstreams, &self.notifier, command);
+                    self.pending[id.request].parts[id.part].state = PartState::Sent(call);
+                }
+                self.follow_order(context);
             }
             Route::Refused(error) => reply.error(&error),
         }
@@ -391,22 +394,8 @@ impl Pipeline {
         scope: Scope,
         mut request: PendingRequest,
     ) {
-        // A write may have waited behind those of clients that have left. If the slot's owner has
-        // failed in that time, the outage has delayed this write, too.
-        let has_met_outage = context.view_before_wait.is_some_and(|before| {
-            let view = context.worker.hub.cluster.router.view();
-            let mut owners = request
-                .parts
-                .iter()
-                .filter_map(|part| part.target.member(before));
-            owners.any(|owner| view.table.lists_as_dead(owner.process()))
-        });
-
         self.label_parts(context, &mut request);
         self.push(context, reply, scope, request);
-        if has_met_outage {
-            context.order().meet_outage();
-        }
         self.start_parts(context, Permissions::Checked);
     }
 
@@ -444,6 +433,14 @@ impl Pipeline {
             request.parts.iter().map(RequestPart::slot),
         );
         self.pending.push_back(request);
+
+        // A write may have waited behind those of clients that have left. If a member has failed in
+        // that time, the outage has delayed this write, too.
+        if let Some(before) = context.view_before_wait
+            && context.view().table.deaths_since(&before.table).count() > 0
+        {
+            context.order().meet_outage();
+        }
     }
 
     /// Moves the messages for the client behind the last pending request. So an invalidation never

@@ -8,25 +8,7 @@ use std::sync::Arc;
 
 use super::{Client, signal};
 use larder_base::lock::Mutex;
-
-/// Something on this node that lets waiting requests or replies go on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WakeEvent {
-    /// The node has got or lost its lease, or what it may do with a slot has changed.
-    SlotsChanged,
-    /// A long script has released its shards or the script lock.
-    ScriptEnded,
-    /// The [order of writes](super::write_order) lets further writes run.
-    TurnCame,
-    /// An attempt to save a snapshot has ended.
-    SaveEnded,
-    /// A change of the cluster or of its agreed settings has been accepted or refused.
-    ProposalEnded,
-    /// There is a new overview of the cluster.
-    OverviewPublished,
-    /// Another node has confirmed that it sends its keyspace events.
-    EventsConfirmed,
-}
+use larder_base::wait::WakeEvent;
 
 /// The number of events.
 const EVENTS: usize = WakeEvent::EventsConfirmed as usize + 1;
@@ -36,11 +18,11 @@ const EVENTS: usize = WakeEvent::EventsConfirmed as usize + 1;
 pub struct Sleepers([Mutex<HashMap<u64, Arc<Client>>>; EVENTS]);
 
 impl Sleepers {
-    /// Wakes the client once, at the next such event. A caller that does not poll must test its
-    /// condition after this call, or it could miss the event.
-    pub fn add(&self, event: WakeEvent, client: &Arc<Client>) {
+    /// Wakes the client once, at the next such event. Returns whether it was not listed yet. A
+    /// caller that does not poll must then test its condition again, or it could miss the event.
+    pub fn add(&self, event: WakeEvent, client: &Arc<Client>) -> bool {
         let mut clients = self.0[event as usize].lock();
-        clients.insert(client.id, Arc::clone(client));
+        clients.insert(client.id, Arc::clone(client)).is_none()
     }
 
     /// Forgets a client that has disconnected.

@@ -12,12 +12,13 @@
 //!    client that had left before, and has started its requests.
 //! 2. The requests that those clients have left behind in the write's slot are done.
 //!
-//! The requests of clients that have left never wait here. Nothing waits in normal operation.
+//! The client may leave its new connection, too. Its write then waits only for the connections with
+//! an earlier [`Place`], so no two wait for each other. Nothing waits in normal operation.
 //!
 //! Bounds: one entry for each connection and worker. A write waits no longer than the command or
 //! the request before it, as in Redis.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -25,9 +26,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::Hub;
-use crate::clients::sleepers::WakeEvent;
+use crate::clients::{Client, signal};
 use larder_base::lock::Mutex;
 use larder_base::slot::Slot;
+use larder_base::wait::WakeEvent;
 use larder_cluster::slot_set::SlotSet;
 
 /// A worker's turn or a waiting write is overdue after this time. Clients have longer timeouts.
@@ -49,18 +51,49 @@ struct State {
     finished: Vec<u64>,
     /// The round that ends the last stall of a worker.
     stall_round: u64,
-    /// What is overdue, by its number, with the slots in which later writes wait for it.
-    overdue: BTreeMap<u64, Option<Box<SlotSet>>>,
+    /// The number of [`Overdue`] values.
+    overdue: usize,
+    /// What the clients that have left may still write.
+    left: BTreeMap<Place, LeftWrites>,
     next_number: u64,
 }
 
 impl State {
-    fn has_finished(&self, round: u64) -> bool {
-        self.finished.iter().all(|finished| *finished >= round)
+    /// The last round that all workers have finished.
+    fn finished_round(&self) -> u64 {
+        self.finished.iter().copied().min().unwrap_or(u64::MAX)
+    }
+
+    fn next_place(&mut self, round: u64) -> Place {
+        let number = self.next_number;
+        self.next_number += 1;
+        Place { round, number }
     }
 }
 
-/// The place of a write that waits.
+#[derive(Debug)]
+struct LeftWrites {
+    slots: Box<SlotSet>,
+    /// The clients that wait for these writes, by their ids.
+    followers: HashMap<u64, Arc<Client>>,
+}
+
+impl LeftWrites {
+    fn wake_followers(self) {
+        for client in self.followers.into_values() {
+            client.signal(signal::RESUME);
+        }
+    }
+}
+
+/// When the requests of a connection began to wait, relative to those of others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    round: u64,
+    number: u64,
+}
+
+/// What a write waits for.
 #[derive(Clone, Copy, Debug)]
 pub struct Ticket {
     round: u64,
@@ -102,20 +135,49 @@ impl WriteOrder {
         }
     }
 
-    /// Whether all workers have finished the ticket's round.
-    pub fn has_passed_round(&self, ticket: Ticket) -> bool {
-        self.state.lock().has_finished(ticket.round)
+    /// The place of requests that begin to wait now.
+    pub fn place(&self) -> Place {
+        self.state.lock().next_place(*self.requested.borrow())
     }
 
-    /// Whether a write that has [passed its round](Self::has_passed_round) may run. Without a
-    /// `slot`, it may concern any.
-    pub fn may_run(&self, ticket: &mut Ticket, slot: Option<Slot>) -> bool {
-        let state = self.state.lock();
+    /// The place of requests that were under way when their client left. Its next write may already
+    /// have a ticket at another worker, so they go before all whose round has not ended.
+    pub fn early_place(&self) -> Place {
+        let mut state = self.state.lock();
+        let round = state.finished_round();
+        state.next_place(round)
+    }
+
+    /// Whether all workers have finished the ticket's round.
+    pub fn has_passed_round(&self, ticket: Ticket) -> bool {
+        self.state.lock().finished_round() >= ticket.round
+    }
+
+    /// Whether a write that has [passed its round](Self::has_passed_round) may run. If not, the
+    /// client is woken when that may have changed. Without a `slot`, the write may concern any.
+    /// `left_at` is the place of a client that has left.
+    pub fn may_run(
+        &self,
+        ticket: &mut Ticket,
+        slot: Option<Slot>,
+        left_at: Option<Place>,
+        client: &Arc<Client>,
+    ) -> bool {
+        let mut state = self.state.lock();
         let first_later = *ticket.first_later.get_or_insert(state.next_number);
-        let earlier = state.overdue.range(..first_later);
-        !earlier
-            .filter_map(|(_, slots)| slots.as_ref())
-            .any(|slots| slot.is_none_or(|slot| slots.contains(slot)))
+        let mut earlier = match left_at {
+            Some(place) => state.left.range_mut(..place),
+            None => state.left.range_mut(..),
+        };
+
+        // Each client follows the last one before it, so the end of one does not wake them all.
+        let Some((_, last)) = earlier.rfind(|(place, writes)| {
+            place.number < first_later && slot.is_none_or(|slot| writes.slots.contains(slot))
+        }) else {
+            return true;
+        };
+        last.followers.insert(client.id, Arc::clone(client));
+        false
     }
 
     /// Follows the rounds that the workers must do.
@@ -135,7 +197,7 @@ impl WriteOrder {
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state);
-        let is_enforced = !state.overdue.is_empty() || !state.has_finished(state.stall_round);
+        let is_enforced = state.overdue > 0 || state.finished_round() < state.stall_round;
         self.is_enforced.store(is_enforced, Ordering::Release);
         result
     }
@@ -146,7 +208,7 @@ impl Hub {
     pub fn finish_round(&self, worker: usize, round: u64) {
         let is_last = self.write_order.change(|state| {
             let earlier = std::mem::replace(&mut state.finished[worker], round);
-            state.has_finished(earlier + 1)
+            state.finished_round() > earlier
         });
         if is_last {
             self.clients.sleepers.wake(WakeEvent::TurnCame);
@@ -158,35 +220,50 @@ impl Hub {
 /// has left. Writes need a ticket until it is dropped.
 pub struct Overdue {
     hub: Arc<Hub>,
-    number: u64,
+    /// Set while it holds up later writes.
+    place: Option<Place>,
 }
 
 impl Overdue {
     /// Records such a request.
     pub fn new(hub: &Arc<Hub>) -> Self {
-        let number = hub.write_order.change(|state| {
-            state.next_number += 1;
-            state.overdue.insert(state.next_number - 1, None);
-            state.next_number - 1
-        });
+        hub.write_order.change(|state| state.overdue += 1);
         Self {
             hub: Arc::clone(hub),
-            number,
+            place: None,
         }
     }
 
-    /// Lets the later writes in these slots wait, because the client has left.
-    pub fn hold_up(&self, slots: SlotSet) {
+    /// Lets the later writes in these slots wait, because the client has left. Each call has the
+    /// same `place`.
+    pub fn hold_up(&mut self, place: Place, slots: SlotSet) {
+        self.place = Some(place);
         let mut state = self.hub.write_order.state.lock();
-        state.overdue.insert(self.number, Some(Box::new(slots)));
+        let known = state.left.get(&place);
+        if known.is_some_and(|writes| *writes.slots == slots) {
+            return;
+        }
+
+        let writes = LeftWrites {
+            slots: Box::new(slots),
+            followers: HashMap::new(),
+        };
+        let replaced = state.left.insert(place, writes);
+        drop(state);
+        if let Some(writes) = replaced {
+            writes.wake_followers();
+        }
     }
 }
 
 impl Drop for Overdue {
     fn drop(&mut self) {
-        let order = &self.hub.write_order;
-        if let Some(Some(_)) = order.change(|state| state.overdue.remove(&self.number)) {
-            self.hub.clients.sleepers.wake(WakeEvent::TurnCame);
+        let removed = self.hub.write_order.change(|state| {
+            state.overdue -= 1;
+            state.left.remove(&self.place?)
+        });
+        if let Some(writes) = removed {
+            writes.wake_followers();
         }
     }
 }

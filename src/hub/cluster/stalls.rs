@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::Hub;
-use crate::clients::sleepers::WakeEvent;
 use larder_base::clock::{BootTime, RunTime};
+use larder_base::wait::WakeEvent;
 
 /// The part of a gap between two ticks that counts as running: two of their periods.
 pub const STEP_MAX: Duration = Duration::from_millis(256);

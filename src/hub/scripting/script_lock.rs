@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::Hub;
-use crate::clients::sleepers::WakeEvent;
 use larder_base::lock::{Mutex, MutexGuard};
+use larder_base::wait::WakeEvent;
 
 /// Longest time for which a thread waits for the script lock. The holder may be within one slow
 /// command, and so cannot tell that it runs for long.

@@ -10,9 +10,9 @@ use tokio::time::sleep;
 use crate::control::{databases, departure, recovery};
 use crate::node::Node;
 use crate::table_client::SubmitError;
+use larder_base::wait::WakeEvent;
 use larder_cluster::slot_table::settings::SettingChanges;
 use larder_cluster::slot_table::{ChangeError, TableChange};
-use larder_hub::clients::sleepers::WakeEvent;
 use larder_hub::cluster::{AdminError, AdminRequest, PendingAdminRequest};
 
 /// Time from a node's change of settings to its next one of that kind. Without it, a busy node

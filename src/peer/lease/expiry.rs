@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use crate::slots::ownership::SlotOwnership;
 use crate::tick;
+use larder_base::wait::WakeEvent;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
-use larder_hub::clients::sleepers::WakeEvent;
 use larder_hub::cluster::counters::increment;
 use larder_hub::cluster::stalls::{LeaseState, STEP_MAX};
 

@@ -14,8 +14,8 @@ use tokio::task::JoinSet;
 use crate::node::Node;
 use crate::rpc::message::{DemandNotice, RpcRequest, RpcResponse};
 use crate::tick;
+use larder_base::wait::WakeEvent;
 use larder_cluster::id::NodeId;
-use larder_hub::clients::sleepers::WakeEvent;
 
 /// Period of the checks for the end of a demand, and of the attempts to reach a member that has not
 /// responded.

@@ -15,9 +15,9 @@ use tokio::time::sleep;
 use crate::slots::copies::CopiesOf;
 use crate::slots::ownership::SlotOwnership;
 use larder_base::slot::Slot;
+use larder_base::wait::WakeEvent;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
-use larder_hub::clients::sleepers::WakeEvent;
 
 /// Time between two checks for the last claims of a node that has stopped.
 const STOP_CHECK: Duration = Duration::from_millis(1);

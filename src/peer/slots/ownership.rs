@@ -36,6 +36,7 @@ use crate::slots::eviction_delay::EvictionDelay;
 use larder_base::invariant;
 use larder_base::lock::OuterMutex;
 use larder_base::slot::{ALL_SLOTS_COUNT, Slot};
+use larder_base::wait::WakeEvent;
 use larder_cluster::copies::{LocalCopy, LocalEvent};
 use larder_cluster::id::{ClusterId, NodeProcess};
 use larder_cluster::lease::{Lease, takes_nothing_from};
@@ -45,7 +46,6 @@ use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::in_sync::NO_REPLICAS;
 use larder_cluster::slot_table::{Member, SlotRange, SlotTable};
 use larder_hub::Hub;
-use larder_hub::clients::sleepers::WakeEvent;
 use larder_store::transfer::slots::{PURGED_PER_STEP, SlotRole};
 
 /// Maximum number of empty slots in one purge step.

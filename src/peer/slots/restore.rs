@@ -9,10 +9,10 @@ use std::sync::Arc;
 use crate::slots::copies::Copies;
 use crate::slots::ownership::{OwnershipState, SlotOwnership};
 use larder_base::slot::Slot;
+use larder_base::wait::WakeEvent;
 use larder_cluster::copies::{LocalCopy, LocalEvent};
 use larder_cluster::saved_node::SavedNode;
 use larder_cluster::slot_set::SlotSet;
-use larder_hub::clients::sleepers::WakeEvent;
 
 impl SlotOwnership {
     /// Stops serving and replicating for good, so that no command or primary changes a key any

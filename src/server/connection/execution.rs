@@ -8,12 +8,13 @@ use std::task::Context;
 use super::{Connection, ConnectionState, NextStep, TurnBudget, backpressure, exceeds};
 use crate::connection::gateway::new_pipeline;
 use crate::connection::scratch::{Scratch, reply_buffer};
-use crate::connection::write_order::{Turn, check_turn};
+use crate::connection::write_order::{Turn, WaitingWrites, check_turn};
 use larder_base::limits::{READ_BYTES, YIELD_AFTER_NS};
+use larder_base::wait::left_ms;
+use larder_base::wait::{RetryReason, Wait};
 use larder_command::cluster::gateway::handle_message;
-use larder_command::core::context::{RetryReason, WorkerLocal};
-use larder_command::core::session::Closing;
-use larder_command::core::wait::Wait;
+use larder_command::core::context::WorkerLocal;
+use larder_command::core::session::{Closing, Session};
 use larder_command::dispatch::execute::{CommandOutcome, execute_inline, paused_by, refuse};
 use larder_gateway::GatewayContext;
 use larder_hub::clients::flag;
@@ -52,7 +53,8 @@ impl Connection {
         // The last attempt has found its reply too long. Room is made here, where no shard is
         // locked.
         if let Some(bytes) = self.movable.needed_reply_bytes.take() {
-            self.movable.session.lacks_reply_memory = !self.reserve_memory(&scratch.worker, bytes);
+            let is_reserved = self.reserve_memory(&scratch.worker, bytes);
+            self.movable.session.waiting_mut().lacks_reply_memory = !is_reserved;
             if self.guard.client.is_killed() {
                 return NextStep::Close;
             }
@@ -80,7 +82,9 @@ impl Connection {
         };
 
         self.guard.client.reserved_bytes.store(0, Ordering::Relaxed);
-        self.movable.session.lacks_reply_memory = false;
+        if let Some(waiting) = &mut self.movable.session.waiting {
+            waiting.lacks_reply_memory = false;
+        }
 
         if consumed < input.len() {
             self.movable.input = input;
@@ -305,7 +309,8 @@ impl Connection {
             && self.movable.session.authenticated
             && paused_by(worker, &self.movable.session, args).is_some()
         {
-            self.pause_for(Wait::ClientPause, deadline.since(worker.state.unix_time()));
+            let left_ms = left_ms(worker.state.now_ms, deadline.as_millis());
+            self.pause(Wait::ClientPause { left_ms });
             return Attempt::Waits;
         }
 
@@ -318,19 +323,16 @@ impl Connection {
             return Attempt::Waits;
         }
 
-        if needs_ticket && self.movable.session.authenticated && !self.movable.input_ended {
-            match check_turn(&mut self.waiting, worker, &self.movable.session, args) {
-                Turn::Come => {}
-                Turn::Awaited => {
-                    self.pause(Wait::Turn);
-                    return Attempt::Waits;
-                }
-                Turn::Busy(error) => {
-                    refuse(worker, &mut self.movable.session, reply, args, error);
-                    self.end_request();
-                    return Attempt::Consumed;
-                }
-            }
+        if needs_ticket
+            && let Some(attempt) = miss_turn(
+                &mut self.waiting,
+                worker,
+                &mut self.movable.session,
+                reply,
+                args,
+            )
+        {
+            return self.end_missed_turn(attempt);
         }
 
         let link_mark = self
@@ -387,6 +389,17 @@ impl Connection {
         Attempt::Consumed
     }
 
+    /// Ends an attempt that [`miss_turn`] has stopped.
+    #[cold]
+    #[inline(never)]
+    fn end_missed_turn(&mut self, attempt: Attempt) -> Attempt {
+        match attempt {
+            Attempt::Consumed => self.end_request(),
+            Attempt::Waits | Attempt::Yields => self.pause(Wait::Turn),
+        }
+        attempt
+    }
+
     /// Arranges what must happen before the current request runs again.
     #[cold]
     fn prepare_retry(&mut self, reason: RetryReason) -> Attempt {
@@ -439,6 +452,29 @@ impl Connection {
                 self.movable.state = ConnectionState::Closing;
             }
             Some(Closing::Now) => self.movable.state = ConnectionState::Aborted,
+        }
+    }
+}
+
+/// What becomes of a request whose turn in the order of writes has not come; `None` if it may run.
+#[cold]
+#[inline(never)]
+fn miss_turn(
+    waiting: &mut Option<Box<WaitingWrites>>,
+    worker: &mut WorkerLocal,
+    session: &mut Session,
+    reply: &mut Reply,
+    args: Args<'_>,
+) -> Option<Attempt> {
+    if !session.authenticated {
+        return None;
+    }
+    match check_turn(waiting, worker, session, args) {
+        Turn::Come => None,
+        Turn::Awaited => Some(Attempt::Waits),
+        Turn::Busy(error) => {
+            refuse(worker, session, reply, args, error);
+            Some(Attempt::Consumed)
         }
     }
 }

@@ -21,12 +21,12 @@ use std::sync::Arc;
 use tracing::info;
 
 use larder_base::limits::HELD_BATCHES_MAX;
+use larder_base::wait::WakeEvent;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::replicated_writes::AwaitedWrites;
 use larder_command::core::session::Session;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
-use larder_hub::clients::sleepers::WakeEvent;
 use larder_hub::cluster::stalls::LeaseState;
 use larder_hub::replication::Replication;
 use larder_resp::output::OutputMark;

@@ -383,7 +383,7 @@ impl Connection {
         // A client that waits for another node or for work that it has begun is not idle.
         if signals & signal::IDLE != 0
             && !self.awaits_remote_replies()
-            && self.movable.session.progress.is_none()
+            && self.movable.session.progress().is_none()
         {
             debug!(
                 "closing {}: it was idle for longer than `timeout`",

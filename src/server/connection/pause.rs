@@ -13,33 +13,42 @@ use super::{Connection, NextStep, TurnBudget};
 use crate::connection::scratch::Scratch;
 use crate::connection::write_order::WaitingWrites;
 use larder_base::limits::RETRY_INTERVAL;
-use larder_command::core::wait::{Fate, Wait};
+use larder_base::wait::{Fate, Timer, Wait};
 
 /// The wait of a connection's next request.
 pub(super) struct Pause {
     pub(super) wait: Wait,
     /// At its end the request runs again, even if nothing has woken it.
-    timer: Pin<Box<Sleep>>,
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Connection {
-    /// Delays the next request until the event of its rule, and at most for `RETRY_INTERVAL`.
+    /// Delays the next request until the event or the timer of its rule.
     #[cold]
     pub(super) fn pause(&mut self, wait: Wait) {
-        self.pause_for(wait, RETRY_INTERVAL);
+        let duration = match wait.rule().timer {
+            Timer::Never => None,
+            Timer::Deadline(left_ms) => Some(Duration::from_millis(left_ms.into())),
+            Timer::Polls => Some(RETRY_INTERVAL),
+        };
+        self.pause_for(wait, duration);
     }
 
-    /// As [`Self::pause`], for at most this time.
-    pub(super) fn pause_for(&mut self, wait: Wait, duration: Duration) {
-        let timer = Box::pin(sleep(duration));
-        self.pause = Some(Pause { wait, timer });
-
+    /// As [`Self::pause`], with this timer.
+    pub(super) fn pause_for(&mut self, wait: Wait, mut duration: Option<Duration>) {
         let hub = &self.guard.context.hub;
         let rule = wait.rule();
         hub.clients.set_blocked(&self.guard.client, true);
-        if let Some(event) = rule.event {
-            hub.clients.sleepers.add(event, &self.guard.client);
+        // The event may have come between the attempt and this listing, so another attempt follows.
+        if let Some(event) = rule.event
+            && hub.clients.sleepers.add(event, &self.guard.client)
+            && rule.timer != Timer::Polls
+        {
+            duration = Some(Duration::ZERO);
         }
+
+        let timer = duration.map(|duration| Box::pin(sleep(duration)));
+        self.pause = Some(Pause { wait, timer });
         if rule.fate == Fate::Runs {
             self.waiting.get_or_insert_with(|| WaitingWrites::new(hub));
         }
@@ -50,7 +59,14 @@ impl Connection {
         let Some(pause) = &mut self.pause else {
             return false;
         };
-        if pause.timer.as_mut().poll(cx).is_pending() {
+        // In a shutdown, the task that would wake the request may have ended.
+        if self.movable.draining {
+            pause
+                .timer
+                .get_or_insert_with(|| Box::pin(sleep(RETRY_INTERVAL)));
+        }
+        let timer = pause.timer.as_mut();
+        if timer.is_none_or(|timer| timer.as_mut().poll(cx).is_pending()) {
             return true;
         }
         // CLIENT PAUSE may have been extended. That is checked before the request is executed.
@@ -83,12 +99,6 @@ impl Connection {
     ) -> NextStep {
         if self.is_leaving() && self.drops_requests() {
             return NextStep::Close;
-        }
-        // The writes of a client that has left go first.
-        let wait = self.pause.as_ref().map(|pause| pause.wait);
-        if self.movable.input_ended && wait == Some(Wait::Turn) {
-            self.end_pause();
-            return NextStep::Continue;
         }
 
         if self.is_unauthenticated() {

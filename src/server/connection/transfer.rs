@@ -24,7 +24,7 @@ use crate::connection::scratch::{ClientGuard, WorkerContext};
 use crate::net::listener::{Handoff, HandoffOrigin};
 use crate::net::socket::ClientSocket;
 use larder_base::rng::Rng;
-use larder_command::core::wait::Wait;
+use larder_base::wait::Wait;
 use larder_command::dispatch::execute::close_session;
 use larder_gateway::Pipeline;
 use larder_hub::clients::Client;
@@ -97,7 +97,7 @@ impl ConnectionSlot {
                 !is_remote
                     && blocked.is_none()
                     && connection.pause.is_none()
-                    && session.progress.is_none()
+                    && session.progress().is_none()
             }
         }
     }
@@ -255,7 +255,7 @@ impl Connection {
         let mut connection = Self::with_state(guard, socket, moved.movable);
         // A pause that still lasts starts again before the next request.
         if let Some(wait) = moved.wait {
-            connection.pause_for(wait, Duration::ZERO);
+            connection.pause_for(wait, Some(Duration::ZERO));
         }
         if let Some(blocked) = &mut connection.movable.blocked {
             blocked.timer = wait_timer(blocked.timer_end_ms(), now_ms);

@@ -11,14 +11,14 @@ use tokio::time::{Sleep, sleep};
 
 use super::{Connection, ConnectionState, NextStep, exceeds};
 use larder_base::limits::READ_BYTES;
+use larder_base::wait::WakeEvent;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::Session;
 use larder_command::dispatch::write_targets::{InputWrites, WriteTarget, write_target};
 use larder_hub::Hub;
-use larder_hub::clients::sleepers::WakeEvent;
-use larder_hub::clients::write_order::{OVERDUE_AFTER, Overdue, Ticket};
+use larder_hub::clients::write_order::{OVERDUE_AFTER, Overdue, Place, Ticket};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::shard_set::ShardSet;
@@ -29,6 +29,7 @@ pub(super) struct WaitingWrites {
     overdue_timer: Pin<Box<Sleep>>,
     /// The routing view when the wait began.
     pub(super) view: Arc<RoutingView>,
+    place: Place,
     ticket: Option<Ticket>,
     overdue: Option<Overdue>,
     /// The writes that were in the input when the client left.
@@ -48,6 +49,7 @@ impl WaitingWrites {
         Box::new(Self {
             overdue_timer: Box::pin(sleep(OVERDUE_AFTER)),
             view: hub.cluster.router.view(),
+            place: hub.write_order.place(),
             ticket: None,
             overdue: None,
             left_writes: None,
@@ -130,7 +132,11 @@ impl Connection {
             return;
         }
 
-        let mut waiting = earlier.unwrap_or_else(|| WaitingWrites::new(hub));
+        let mut waiting = earlier.unwrap_or_else(|| {
+            let mut waiting = WaitingWrites::new(hub);
+            waiting.place = hub.write_order.early_place();
+            waiting
+        });
         if !input.is_empty() {
             let find = || Box::new(InputWrites::find(hub, &self.movable.session, input));
             let writes = waiting.left_writes.get_or_insert_with(find);
@@ -143,7 +149,7 @@ impl Connection {
             waiting.overdue = None;
         } else {
             let overdue = waiting.overdue.get_or_insert_with(|| Overdue::new(hub));
-            overdue.hold_up(slots);
+            overdue.hold_up(waiting.place, slots);
         }
         self.waiting = Some(waiting);
     }
@@ -192,22 +198,26 @@ pub(super) fn check_turn(
     };
 
     let hub = &worker.hub;
+    let order = &hub.write_order;
+    // The ticket comes first, so that the place of a new wait is in its round.
+    let ticket = waiting.as_ref().and_then(|waiting| waiting.ticket);
+    let ticket = ticket.unwrap_or_else(|| order.ticket());
     let waiting = waiting.get_or_insert_with(|| WaitingWrites::new(hub));
-    let ticket = waiting
-        .ticket
-        .get_or_insert_with(|| hub.write_order.ticket());
-    // This comes before the test, so that no wake-up is missed.
-    hub.clients
-        .sleepers
-        .add(WakeEvent::TurnCame, &session.client);
+    let ticket = waiting.ticket.insert(ticket);
 
     // During a shutdown, a worker that has ended would never finish the round.
-    if !hub.write_order.has_passed_round(*ticket) && !hub.shutdown_signal.is_closing() {
-        return Turn::Awaited;
+    if !order.has_passed_round(*ticket) && !hub.shutdown_signal.is_closing() {
+        // The round may end just before the client is listed, so it is tested again.
+        let sleepers = &hub.clients.sleepers;
+        sleepers.add(WakeEvent::TurnCame, &session.client);
+        if !order.has_passed_round(*ticket) {
+            return Turn::Awaited;
+        }
     }
     // The gateway of a link has ordered its writes. If they waited for those that this node has
     // forwarded, two nodes could wait for each other.
-    if session.link().is_some() || hub.write_order.may_run(ticket, slot) {
+    let left_at = waiting.left_writes.is_some().then_some(waiting.place);
+    if session.link().is_some() || order.may_run(ticket, slot, left_at, &session.client) {
         return Turn::Come;
     }
     let busy = hub.scripting.running.busy_error(ShardSet::ALL);

@@ -2,8 +2,8 @@
 //! target. Commands with keys continue.
 
 use larder::base::slot::slot_of;
+use larder::base::wait::WakeEvent;
 use larder::cluster::slot_set::SlotSet;
-use larder::hub::clients::sleepers::WakeEvent;
 use std::sync::atomic::Ordering;
 
 use crate::in_process::nodes::{Node, cluster};

@@ -180,7 +180,9 @@ fn serve_connection(stream: TcpStream, log: &Log, policy: &Policy) -> Option<()>
         let slot = words.get(1).map(|key| slot_of(key.as_bytes()));
         let answer = match words[0].as_str() {
             "HELLO" => reply_text("%0"),
-            _ if slot.is_some() && refused_slots.contains(&slot) => Answer::Refuse(Refusal::SlotNotServed),
+            _ if slot.is_some() && refused_slots.contains(&slot) => {
+                Answer::Refuse(Refusal::SlotNotServed)
+            }
             _ => policy(log, &words.join(" ")),
         };
         match answer {

@@ -1,12 +1,12 @@
 //! SAVE, BGSAVE and LASTSAVE. Another thread does the work, so SAVE delays only its own client.
 
 use crate::core::context::Cx;
-use crate::core::session::Progress;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::core::spec::rules::GatewayRule;
 use crate::core::spec::{CommandGroup, Spec, category};
-use crate::core::wait::Wait;
+use crate::core::wait::Progress;
+use larder_base::wait::Wait;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{Restriction, SavePace};
 use larder_resp::args::Args;
@@ -65,9 +65,8 @@ pub(crate) fn last_save_seconds(hub: &Hub) -> u64 {
         / 1000
 }
 
-/// Returns the number of attempts at the end of the new snapshot, or `None` if the command must be
-/// retried.
-fn request(cx: &mut Cx<'_>, pace: SavePace) -> Result<Option<u64>, Error> {
+/// Returns the number of attempts at the end of the new snapshot.
+fn request(cx: &mut Cx<'_>, pace: SavePace) -> Result<u64, Error> {
     if cx.worker.config().dir.is_empty() {
         return Err(NO_DIR);
     }
@@ -76,30 +75,23 @@ fn request(cx: &mut Cx<'_>, pace: SavePace) -> Result<Option<u64>, Error> {
     }
 
     match cx.hub.persistence.request_save(pace, cx.unix_time()) {
-        Ok(attempts) => Ok(Some(attempts)),
+        Ok(attempts) => Ok(attempts),
         // In Redis, the snapshot of SAVE or FLUSHALL delays other commands, and fails none.
-        Err(SavePace::Full) if !cx.data.keeps_locks => {
-            cx.wait_for(Wait::Save);
-            Ok(None)
-        }
+        Err(SavePace::Full) if !cx.data.keeps_locks => Err(Error::wait(Wait::Save)),
         Err(_) => Err(Error::Fixed("ERR Background save already in progress")),
     }
 }
 
 fn save(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    let awaited = match cx.session.progress {
-        Some(Progress::Save { attempts }) => Some(attempts),
+    let awaited = match cx.session.progress() {
+        Some(&Progress::Save { attempts }) => attempts,
         _ => request(cx, SavePace::Full)?,
-    };
-    let Some(awaited) = awaited else {
-        return Ok(());
     };
 
     let status = cx.hub.persistence.status().save.clone();
     if status.successes + status.failures < awaited {
-        cx.session.progress = Some(Progress::Save { attempts: awaited });
-        cx.wait_for(Wait::Save);
-        return Ok(());
+        cx.session.waiting_mut().progress = Some(Progress::Save { attempts: awaited });
+        return Err(Error::wait(Wait::Save));
     }
 
     if let Some((began, ended)) = status.last_attempt {
@@ -120,9 +112,8 @@ fn bgsave(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     {
         return Err(Error::Syntax);
     }
-    if request(cx, SavePace::Background)?.is_some() {
-        cx.reply.simple("Background saving started");
-    }
+    request(cx, SavePace::Background)?;
+    cx.reply.simple("Background saving started");
     Ok(())
 }
 

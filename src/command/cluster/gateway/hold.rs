@@ -126,11 +126,11 @@ pub(crate) fn hold_request(
     session: &mut Session,
     target: PartTarget,
 ) -> Result<(), Error> {
-    if session.retrying_since.is_none() {
+    if session.retrying_since().is_none() {
         increment(&hub.cluster.counters.commands_paused);
     }
     let now = hub.run_time();
-    let since = *session.retrying_since.get_or_insert(now);
+    let since = *session.waiting_mut().since.get_or_insert(now);
     Hold { target, since }.check(hub, now)
 }
 

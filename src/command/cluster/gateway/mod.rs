@@ -33,7 +33,6 @@ use crate::core::context::WorkerLocal;
 use crate::core::registry::Command;
 use crate::core::session::Session;
 use crate::core::spec::rules::{GatewayRule, MultiRule, NodeMerge, TransferRule};
-use crate::core::wait::Wait;
 use crate::data::keyspace::{existing_database, parse_database_number};
 use crate::dispatch::route::{
     AdmitError, DataScope, admit_without_data, data_scope, needs_lease, needs_one_node, publishes,
@@ -41,6 +40,7 @@ use crate::dispatch::route::{
 };
 use larder_base::num::parse_i64;
 use larder_base::slot::Slot;
+use larder_base::wait::Wait;
 use larder_cluster::routing::SlotLocation;
 use larder_config::Config;
 use larder_hub::cluster::counters::increment;

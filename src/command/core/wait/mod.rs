@@ -1,101 +1,108 @@
-//! The reasons for which a request waits in its connection's input, and the rule for each.
-//!
-//! Such a request has changed nothing, and runs again from its start. If it has begun work that
-//! goes on meanwhile, the session keeps its [`Progress`](super::session::Progress). A command that
-//! blocks on keys, such as BLPOP, has [queues of its own](crate::dispatch::blocking).
+//! What a request keeps between its attempts. [`larder_base::wait`] has the reasons for which it
+//! waits, and the rule for each.
 
 pub mod pending;
 
-use larder_hub::clients::sleepers::WakeEvent;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-/// What a request waits for, and until when at the latest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
-    /// The end of CLIENT PAUSE.
-    ClientPause,
-    /// The end of the delay after wrong passwords.
-    Login,
-    /// The replicas that WAIT asks for, until its timeout.
-    Replicas,
-    /// A slot that changes its owner or lacks its replica, for `MIGRATION_PAUSE_MAX`.
-    Slot,
-    /// At a gateway, a node that can run it, for `gateway-hold-timeout`.
-    Outage,
-    /// The next lease of this node, until the node gives that up.
-    Lease,
-    /// The users and settings of the cluster that this node is joining, for a few seconds.
-    Joining,
-    /// Its turn in the [order of writes](larder_hub::clients::write_order), until a script that it
-    /// waits for is over `busy-reply-threshold`.
-    Turn,
-    /// The replies to the earlier requests that the gateway has forwarded.
-    Forwarded,
-    /// The end of a long script, until that is over `busy-reply-threshold`.
-    Script,
-    /// Room in the queue of the script thread, or that thread's start of a script.
-    ScriptThread,
-    /// Memory, which the training of a dictionary may free without an eviction.
-    Memory,
-    /// A running snapshot that lags behind the writes, for `WRITE_DELAY_MAX`.
-    SnapshotLag,
-    /// The end of the snapshot of SAVE or SHUTDOWN.
-    Save,
-    /// The end of its purge.
-    Purge,
-    /// The cluster's decision on a change, until no leader can be found.
-    Proposal,
-    /// A new overview of the cluster.
-    Overview,
-    /// The other nodes' promise to send their keyspace events.
-    KeyspaceEvents,
+use bytes::Bytes;
+
+use larder_base::clock::{RunTime, UnixTime};
+use larder_cluster::slot_set::SlotSet;
+use larder_hub::cache::purge::Purge;
+use larder_hub::clients::Client;
+use larder_hub::cluster::AdminOutcome;
+use larder_store::index::scan::BucketCursor;
+
+/// The state of a request that has not ended with its first attempt.
+#[derive(Default)]
+pub struct WaitingRequest {
+    /// The start of a wait that has a time limit.
+    pub(crate) since: Option<RunTime>,
+    pub progress: Option<Progress>,
+    /// The audit log has the beginning of the command.
+    pub(crate) is_audited: bool,
+    /// The connection could not reserve the memory that the request has asked for. So this attempt
+    /// fails if it needs that memory again.
+    pub lacks_reply_memory: bool,
+    pub queue_place: Option<QueuePlace>,
 }
 
-/// What becomes of a waiting request, and of those behind it, when its client leaves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// They run and reply, because the client may have closed only its sending side. Later writes
-    /// of other clients wait for their writes.
-    Runs,
-    /// The connection closes without running them.
-    Dropped,
-}
-
-/// How a connection treats a request that waits.
+/// What a blocking command keeps while it is outside the queues of its keys.
 #[derive(Clone, Copy, Debug)]
-pub struct WaitRule {
-    /// The event that wakes the request. It also runs again after each
-    /// [`RETRY_INTERVAL`](larder_base::limits::RETRY_INTERVAL), to check its deadline, and because
-    /// the event may have come just before its client was listed for it.
-    pub event: Option<WakeEvent>,
-    pub fate: Fate,
+pub struct QueuePlace {
+    /// Its position in those queues.
+    pub ticket: u64,
+    /// In Unix ms.
+    pub deadline_ms: Option<u64>,
 }
 
-impl Wait {
-    /// The row of this reason.
-    pub const fn rule(self) -> WaitRule {
-        use Fate::{Dropped, Runs};
-        use WakeEvent::{
-            EventsConfirmed, OverviewPublished, ProposalEnded, SaveEnded, ScriptEnded,
-            SlotsChanged, TurnCame,
-        };
+/// Work that the next request has begun, and that its next attempt continues.
+pub enum Progress {
+    /// SAVE waits until this number of attempts has ended.
+    Save {
+        attempts: u64,
+    },
+    /// SHUTDOWN waits for its snapshot.
+    Shutdown,
+    /// WAIT waits until a Redis replica has the writes of this ticket.
+    RedisReplica {
+        ticket: u64,
+    },
+    /// A change of the agreed settings waits for that of another command. The number is the node's
+    /// count of submissions without a leader when the wait began.
+    BehindProposal {
+        submissions_without_leader: u64,
+    },
+    Proposal(Box<Proposal>),
+    Purge(Box<RunningPurge>),
+    Listing(Box<KeyListing>),
+}
 
-        let (event, fate) = match self {
-            // Redis, too, forgets a client that leaves while it is paused or in WAIT.
-            Self::ClientPause | Self::Replicas => (None, Dropped),
-            // Nobody shall guess passwords without waiting for the replies.
-            Self::Login => (None, Dropped),
-            // The client may have written again at another node, which knows nothing of this write.
-            Self::Slot | Self::Outage => (Some(SlotsChanged), Dropped),
+/// A change of the cluster or of its agreed settings, for which a command waits.
+#[derive(Debug)]
+pub struct Proposal {
+    pub outcome: AdminOutcome,
+    /// Number of the settings that the command sets or removes.
+    pub entries: usize,
+    /// ID of the command.
+    pub command: usize,
+}
 
-            Self::Lease | Self::Joining => (Some(SlotsChanged), Runs),
-            Self::Turn => (Some(TurnCame), Runs),
-            Self::Script | Self::ScriptThread => (Some(ScriptEnded), Runs),
-            Self::Save => (Some(SaveEnded), Runs),
-            Self::Proposal => (Some(ProposalEnded), Runs),
-            Self::Overview => (Some(OverviewPublished), Runs),
-            Self::KeyspaceEvents => (Some(EventsConfirmed), Runs),
-            Self::Forwarded | Self::Memory | Self::SnapshotLag | Self::Purge => (None, Runs),
-        };
-        WaitRule { event, fate }
+/// A purge for whose end a command waits.
+#[derive(Debug)]
+pub struct RunningPurge {
+    pub purge: Arc<Purge>,
+    /// Version of the slot table at the start, if the reply must name the covered slots.
+    pub table_version: Option<u64>,
+    pub began: UnixTime,
+}
+
+/// A KEYS between two of its slices.
+pub struct KeyListing {
+    /// Its `listed_bytes` count the chunks until the listing is dropped.
+    pub(crate) client: Arc<Client>,
+    /// The slots to cover for a gateway.
+    pub(crate) slots: Option<SlotSet>,
+    /// Version of the slot table at the start, if there are slots to cover.
+    pub(crate) table_version: u64,
+    /// The shards that are not done.
+    pub(crate) shards: Range<usize>,
+    /// The position in the first of them.
+    pub(crate) next: BucketCursor,
+    /// The matching names as bulk strings.
+    pub(crate) chunks: Vec<Bytes>,
+    pub(crate) count: usize,
+    /// The slots of these names.
+    pub(crate) listed_slots: SlotSet,
+    /// The time of the slices so far, without the waits between them.
+    pub(crate) work_ns: u64,
+}
+
+impl Drop for KeyListing {
+    fn drop(&mut self) {
+        self.client.listed_bytes.store(0, Ordering::Relaxed);
     }
 }

@@ -16,10 +16,10 @@ use crate::core::session::RunMode;
 use crate::core::spec::flags::{NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE};
 use crate::core::spec::rules::{GatewayRule, MultiRule};
 use crate::core::spec::{CommandGroup, Spec};
-use crate::core::wait::Wait;
 use crate::dispatch::prefetch::{Access, Lookahead};
 use crate::dispatch::route::{self, AdmitError};
 use crate::dispatch::{acks, invalidation};
+use larder_base::wait::Wait;
 use larder_hub::pubsub::keyspace_events::Delivery;
 use larder_hub::scripting::script_lock::ScriptLockGuard;
 use larder_resp::args::Args;
@@ -254,7 +254,7 @@ fn publish_changes<'a>(cx: &mut Cx<'a>) -> Option<Delivery<'a>> {
 /// left. No effect within a transaction or script.
 pub(crate) fn release(cx: &mut Cx<'_>, args: Args<'_>) {
     if !cx.data.keeps_locks {
-        record_effects(cx, cx.command, &args);
+        record_effects(cx, cx.command, &args, &Ok(()));
         unlock(cx);
     }
 }
@@ -262,9 +262,14 @@ pub(crate) fn release(cx: &mut Cx<'_>, args: Args<'_>) {
 /// Records the effects of a command while its shards are locked: keys read by a tracking client,
 /// and writes that replicas must acknowledge.
 #[inline]
-pub(crate) fn record_effects(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
+pub(crate) fn record_effects(
+    cx: &mut Cx<'_>,
+    command: &Command,
+    args: &Args<'_>,
+    result: &Result<(), Error>,
+) {
     remember_reads(cx, command, args);
-    acks::record(cx, command, args);
+    acks::record(cx, command, args, result);
 }
 
 /// Remembers the keys that a tracking client has read.
@@ -282,7 +287,7 @@ fn remember_reads(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
 /// keys](route::changes_all_keys). Such a command waits while slots change owners.
 ///
 /// # Errors
-/// A redirect, or BUSY because of a script. Otherwise the command is marked for a retry.
+/// A redirect, BUSY because of a script, or a wait.
 #[inline(always)]
 pub(crate) fn recheck_ownership(cx: &mut Cx<'_>, changes_all: bool) -> Result<(), Error> {
     if cx.hub.keyspace.has_reservations() {
@@ -305,19 +310,17 @@ pub(crate) fn recheck_ownership(cx: &mut Cx<'_>, changes_all: bool) -> Result<()
         }
         None => return Ok(()),
     };
-    Err(reject_or_retry(cx, error))
+    Err(reject_or_retry(error))
 }
 
-/// Returns the error of a command that does not run here, and marks the command for a retry if that
-/// helps.
-fn reject_or_retry(cx: &mut Cx<'_>, error: AdmitError) -> Error {
+/// Returns the error or the wait of a command that does not run here.
+fn reject_or_retry(error: AdmitError) -> Error {
     match error {
-        AdmitError::Rejected(error) => return error,
-        AdmitError::Wait(wait) => cx.wait_for(wait),
+        AdmitError::Rejected(error) => error,
+        AdmitError::Wait(wait) => Error::wait(wait),
         // The retry looks up the slot's new owner.
-        AdmitError::Remote(_) => cx.wait_for(Wait::Slot),
+        AdmitError::Remote(_) => Error::wait(Wait::Slot),
     }
-    Error::SlotNotServed
 }
 
 /// Checks, after a command of a transaction, that this node still owns the slot.
@@ -338,7 +341,7 @@ pub(crate) fn check_slot_kept(cx: &mut Cx<'_>) -> Result<(), Error> {
         {
             unlock(cx);
             let error = route::not_served_here(cx.hub, cx.worker, cx.session, slot);
-            Err(reject_or_retry(cx, error))
+            Err(reject_or_retry(error))
         }
         _ => Ok(()),
     }
@@ -362,11 +365,11 @@ fn check_script_reservation(cx: &mut Cx<'_>) -> Result<(), Error> {
     Err(wait_for_script(cx, shards))
 }
 
-/// Marks a command for a retry, because a script has these shards. Returns BUSY instead if that
+/// Lets a command wait, because a script has these shards. Returns BUSY instead if that
 /// script is over `busy-reply-threshold`.
 fn wait_for_script(cx: &mut Cx<'_>, shards: ShardSet) -> Error {
     // Clients that waited before the script started keep waiting.
-    let has_waited = cx.session.run_mode == RunMode::Rerun || cx.session.queue_ticket.is_some();
+    let has_waited = cx.session.run_mode == RunMode::Rerun || cx.session.queue_place().is_some();
     // The server waits, too, because BUSY would lose a command of its primary.
     if !has_waited
         && !cx.session.is_internal()
@@ -380,8 +383,7 @@ fn wait_for_script(cx: &mut Cx<'_>, shards: ShardSet) -> Error {
         return link.record_busy(cx.slot);
     }
 
-    cx.wait_for(Wait::Script);
-    Error::BusyScript
+    Error::wait(Wait::Script)
 }
 
 /// Takes the [script lock](larder_hub::scripting::script_lock). The command's shards may be

@@ -50,8 +50,8 @@ fn run(cx: &mut Cx<'_>, args: Args<'_>, read_only: bool) -> Result<(), Error> {
         let loaded = cache.find(cx, &args[1])?;
         run_loaded(cx, args, cache, &loaded, read_only)
     });
-    if result.is_err() {
-        monitor_refused(cx, args);
+    if let Err(error) = &result {
+        monitor_refused(cx, args, error);
     }
     result
 }
@@ -84,7 +84,7 @@ fn run_loaded(
         keys,
         argv,
     };
-    let reply = run_on_engine(
+    let (reply, result) = run_on_engine(
         cx,
         interpreter.engine(),
         script_run,
@@ -93,5 +93,5 @@ fn run_loaded(
         |engine, host| engine.run(host, &code, input),
     );
     cache.reply = Some(reply);
-    Ok(())
+    result
 }

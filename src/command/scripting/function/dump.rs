@@ -41,9 +41,8 @@ pub(crate) fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let sources = function_dump::read(&args[2]).map_err(refusal_error)?;
     if cx.hub.cluster.is_enabled() {
-        if shared::add(cx, &sources, policy, false)? {
-            cx.reply.ok();
-        }
+        shared::add(cx, &sources, policy, false)?;
+        cx.reply.ok();
         return Ok(());
     }
     let libraries = describe_all(cx, &sources)?;

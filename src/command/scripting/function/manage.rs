@@ -169,9 +169,8 @@ fn load(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         } else {
             RestorePolicy::Append
         };
-        if shared::add(cx, &[source.to_vec()], policy, true)? {
-            cx.reply.bulk(name.name.as_bytes());
-        }
+        shared::add(cx, &[source.to_vec()], policy, true)?;
+        cx.reply.bulk(name.name.as_bytes());
         return Ok(());
     }
 
@@ -211,9 +210,7 @@ fn load(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn delete(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.hub.cluster.is_enabled() {
-        if !shared::delete(cx, &args[2])? {
-            return Ok(());
-        }
+        shared::delete(cx, &args[2])?;
     } else if cx.hub.scripting.functions.delete(&args[2]) {
         cx.data.dirty += 1;
     } else {
@@ -236,8 +233,8 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if !cx.hub.cluster.is_enabled() {
         cx.hub.scripting.functions.flush();
         cx.data.dirty += 1;
-    } else if !shared::add(cx, &[], RestorePolicy::Flush, false)? {
-        return Ok(());
+    } else {
+        shared::add(cx, &[], RestorePolicy::Flush, false)?;
     }
     clear_interpreter(cx.hub, cx.worker);
     cx.reply.ok();

@@ -75,8 +75,7 @@ pub fn install(hub: &Hub, agreed: &AgreedSettings) {
     }
 }
 
-/// Adds libraries to the cluster, all or none. Returns false if the command must retry. `quotes` is
-/// that of [`conflict_error`].
+/// Adds libraries to the cluster, all or none. `quotes` is that of [`conflict_error`].
 ///
 /// # Errors
 /// A library fails to load or is in conflict with another, or the cluster cannot change.
@@ -85,7 +84,7 @@ pub fn add(
     sources: &[Vec<u8>],
     policy: RestorePolicy,
     quotes: bool,
-) -> Result<bool, Error> {
+) -> Result<(), Error> {
     let plan = |cx: &mut Cx<'_>| {
         let libraries: Vec<_> = describe_all(cx, sources)?
             .into_iter()
@@ -93,9 +92,7 @@ pub fn add(
             .collect();
         plan_addition(cx, &libraries, policy).map_err(|conflict| conflict_error(conflict, quotes))
     };
-    if agreed::change(cx, LIBRARIES, plan)?.is_none() {
-        return Ok(false);
-    }
+    agreed::change(cx, LIBRARIES, plan)?;
 
     let names: Vec<String> = sources
         .iter()
@@ -108,14 +105,14 @@ pub fn add(
         .functions
         .foreign_changes
         .forget(is_covered);
-    Ok(true)
+    Ok(())
 }
 
-/// Deletes a library of the cluster. Returns false if the command must retry.
+/// Deletes a library of the cluster.
 ///
 /// # Errors
 /// There is no such library, or the cluster cannot change.
-pub(crate) fn delete(cx: &mut Cx<'_>, name: &[u8]) -> Result<bool, Error> {
+pub(crate) fn delete(cx: &mut Cx<'_>, name: &[u8]) -> Result<(), Error> {
     let name = std::str::from_utf8(name).map_err(|_| LIBRARY_NOT_FOUND)?;
     let plan = |cx: &mut Cx<'_>| {
         // The table also has the libraries that this node cannot decode.
@@ -135,16 +132,14 @@ pub(crate) fn delete(cx: &mut Cx<'_>, name: &[u8]) -> Result<bool, Error> {
         }
     };
 
-    if agreed::change(cx, LIBRARIES, plan)?.is_none() {
-        return Ok(false);
-    }
+    agreed::change(cx, LIBRARIES, plan)?;
 
     cx.hub
         .scripting
         .functions
         .foreign_changes
         .forget(|other| other == name);
-    Ok(true)
+    Ok(())
 }
 
 /// Whether the client may repeat the last change of a library without an error; see the module.

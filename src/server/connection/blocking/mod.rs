@@ -23,11 +23,12 @@ use crate::connection::held::hold;
 use crate::connection::scratch::Scratch;
 use crate::connection::write_order::WaitingWrites;
 use larder_base::clock::UnixTime;
+use larder_base::wait::{RetryReason, Wait};
 use larder_cluster::slot_set::SlotSet;
-use larder_command::core::context::{RetryReason, WorkerLocal};
+use larder_command::core::context::WorkerLocal;
 use larder_command::core::link::REPLY_TOO_LARGE;
 use larder_command::core::session::{Closing, ReplyMode};
-use larder_command::core::wait::Wait;
+use larder_command::core::wait::QueuePlace;
 use larder_command::core::wait::pending::TimeoutReply;
 use larder_command::dispatch::blocking::{self, ParkedCommand};
 use larder_command::dispatch::execute::{CommandOutcome, execute, record_timeout};
@@ -268,7 +269,10 @@ impl Connection {
         self.clear_blocked(&scratch.worker);
         scratch.worker.refresh_now();
         self.movable.session = parked.session;
-        self.movable.session.queue_ticket = Some((blocked.waiter.ticket, blocked.deadline_ms));
+        self.movable.session.waiting_mut().queue_place = Some(QueuePlace {
+            ticket: blocked.waiter.ticket,
+            deadline_ms: blocked.deadline_ms,
+        });
 
         let mut reply = self.late_reply(scratch.worker.state.config(), parked.reply.proto());
         match execute(
@@ -290,7 +294,6 @@ impl Connection {
                 });
             }
             CommandOutcome::Remote(_) => {
-                self.movable.session.queue_ticket = None;
                 let command = RemoteBlockingCommand {
                     command: parked.command,
                     args: parked.args,
@@ -299,7 +302,6 @@ impl Connection {
                 self.block_remotely(scratch, parked.slot, command);
             }
             CommandOutcome::Offload => {
-                self.movable.session.queue_ticket = None;
                 self.offload(&mut scratch.worker, &mut reply, parked.args);
                 if self.movable.blocked.is_none() {
                     self.append_late_reply(scratch, reply);
@@ -307,7 +309,6 @@ impl Connection {
                 }
             }
             CommandOutcome::Done => {
-                self.movable.session.queue_ticket = None;
                 reserve(
                     &scratch.worker.hub,
                     &mut self.movable.session,

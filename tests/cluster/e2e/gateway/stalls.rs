@@ -48,6 +48,9 @@ fn check_stalls(slow_commands: &[SlowCommand]) {
         for &slow in slow_commands {
             stage.assert_leavers_lose_nothing(slow);
         }
+        for lead in [Lead::Nothing, Lead::Read] {
+            stage.assert_leavers_keep_their_order(lead);
+        }
     }
 }
 
