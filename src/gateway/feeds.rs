@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::task::{JoinHandle, spawn_local, yield_now};
+use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{interval, timeout};
 use tracing::debug;
 
@@ -22,7 +22,6 @@ use larder_base::limits::{
     GATEWAY_FEED_TIMEOUT, GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES, GATEWAY_TICK,
 };
 use larder_hub::Hub;
-use larder_hub::tracking::SlotLoss;
 use larder_hub::tracking::other_nodes::FeedKind;
 
 use larder_resp::reply_framing::{ReplyFramer, split_elements};
@@ -87,7 +86,7 @@ async fn run(hub: Arc<Hub>, address: SocketAddr, kind: FeedKind) {
     // further read relies on it.
     if feed.is_open {
         feed.withdraw();
-        feed.invalidate_all().await;
+        feed.invalidate_all();
     }
 }
 
@@ -129,7 +128,7 @@ impl Feed {
                         return Err(io::ErrorKind::UnexpectedEof.into());
                     }
                     heard_at = self.hub.clock.mono_time();
-                    self.receive(&mut input).await?;
+                    self.receive(&mut input)?;
                 }
                 _ = ticks.tick() => {
                     if !self.is_needed() {
@@ -144,7 +143,7 @@ impl Feed {
                         // This feed is open but was not listed, so the feed of a replaced thread of
                         // this worker was in use, and has ended. Invalidations may have been lost
                         // with it.
-                        self.invalidate_all().await;
+                        self.invalidate_all();
                     }
                     // The reply shows that the other node is still there.
                     socket.write_all(PING).await?;
@@ -203,7 +202,7 @@ impl Feed {
     }
 
     /// Handles all complete messages.
-    async fn receive(&mut self, input: &mut Vec<u8>) -> io::Result<()> {
+    fn receive(&mut self, input: &mut Vec<u8>) -> io::Result<()> {
         let mut at = 0;
         while at < input.len() {
             let end = self
@@ -215,9 +214,9 @@ impl Feed {
             let message = &input[at..at + length];
             at += length;
             match message.first() {
-                Some(b'>') => self.invalidate(message).await?,
+                Some(b'>') => self.invalidate(message)?,
                 Some(b'-' | b'!') => return Err(unexpected(message)),
-                _ if self.missing_replies > 0 => self.receive_reply(message).await,
+                _ if self.missing_replies > 0 => self.receive_reply(message),
                 _ => {}
             }
         }
@@ -231,7 +230,7 @@ impl Feed {
     }
 
     /// Handles a reply to the handshake. After the last one, the feed is open.
-    async fn receive_reply(&mut self, reply: &[u8]) {
+    fn receive_reply(&mut self, reply: &[u8]) {
         if let Some(id) = read_integer(reply) {
             self.client_id = id.cast_unsigned();
         }
@@ -243,11 +242,11 @@ impl Feed {
             }
             // The other node has not tracked the keys that clients have cached before this moment,
             // so it would never invalidate them.
-            self.invalidate_all().await;
+            self.invalidate_all();
         }
     }
 
-    async fn invalidate(&self, message: &[u8]) -> io::Result<()> {
+    fn invalidate(&self, message: &[u8]) -> io::Result<()> {
         let elements = split_elements(message).ok_or(io::ErrorKind::InvalidData)?;
         match elements.get(1).and_then(|keys| split_elements(keys)) {
             Some(keys) => {
@@ -255,20 +254,14 @@ impl Feed {
                 self.hub.relay_invalidations(self.kind, &keys);
             }
             // A message without a list of keys means that the other node was flushed.
-            None => self.invalidate_all().await,
+            None => self.invalidate_all(),
         }
         Ok(())
     }
 
     /// Invalidates all keys that may be of the other node. Their slots may have moved since, so
     /// these are all keys.
-    async fn invalidate_all(&self) {
-        if self.kind == FeedKind::Prefixes {
-            return self.hub.invalidate_gateway_broadcasts();
-        }
-        let mut progress = SlotLoss::of_read_keys();
-        while self.hub.invalidate_lost_slots(|_| true, &mut progress) {
-            yield_now().await;
-        }
+    fn invalidate_all(&self) {
+        self.hub.invalidate_for_feeds(self.kind);
     }
 }

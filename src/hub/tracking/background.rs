@@ -98,10 +98,10 @@ impl Hub {
         }
     }
 
-    /// Invalidates all keys of the gateway clients in broadcasting mode.
-    pub fn invalidate_gateway_broadcasts(&self) {
+    /// Invalidates all keys of the gateway clients that depend on feeds of this kind.
+    pub fn invalidate_for_feeds(&self, kind: FeedKind) {
         let mut delivery = self.delivery(self.clock.unix_time());
-        self.tracking.invalidate_gateway_broadcasts(&mut delivery);
+        self.tracking.invalidate_all_of(kind, &mut delivery);
     }
 
     fn send_pending(&self, pending: &mut PendingInvalidations, now: UnixTime) {

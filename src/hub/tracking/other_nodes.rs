@@ -148,7 +148,7 @@ impl Tracking {
             changed.push(key, false);
         }
         if changed.is_overflowed() {
-            return self.invalidate_gateway_broadcasts(delivery);
+            return self.invalidate_all_of(kind, delivery);
         }
         self.broadcast(
             &changed,
@@ -158,10 +158,17 @@ impl Tracking {
         );
     }
 
-    /// Invalidates all keys of the gateway clients in broadcasting mode.
-    pub fn invalidate_gateway_broadcasts(&self, delivery: &mut DeliveryContext<'_>) {
+    /// Invalidates all keys of the gateway clients that depend on feeds of this kind.
+    ///
+    /// The records of their reads stay. Removing them takes many steps, and a client's own write in
+    /// that time would reply without an invalidation.
+    pub fn invalidate_all_of(&self, kind: FeedKind, delivery: &mut DeliveryContext<'_>) {
         let mut clients: Vec<_> = self.clients_by_id.read().values().cloned().collect();
-        clients.retain(|client| client.has(flag::GATEWAY) && client.has(flag::TRACKING_BCAST));
+        clients.retain(|client| {
+            client.has(flag::GATEWAY)
+                && client.has(flag::TRACKING)
+                && client.has(flag::TRACKING_BCAST) == (kind == FeedKind::Prefixes)
+        });
         let mut sender = InvalidationSender::new(delivery);
         for client in &clients {
             sender.invalidate_all(client);

@@ -30,19 +30,6 @@ pub struct SlotLoss {
     keys_by_client: HashMap<u32, Vec<Arc<[u8]>>, RandomState>,
     /// Clients to notify, after all keys are removed from the table.
     remaining_clients: Option<Vec<(u32, Arc<Client>)>>,
-    /// Clients in broadcasting mode are not affected.
-    only_read_keys: bool,
-}
-
-impl SlotLoss {
-    /// Steps that invalidate keys that clients have read, but send nothing to clients in
-    /// broadcasting mode.
-    pub fn of_read_keys() -> Self {
-        Self {
-            only_read_keys: true,
-            ..Self::default()
-        }
-    }
 }
 
 impl Tracking {
@@ -89,7 +76,6 @@ impl Tracking {
         let SlotLoss {
             keys_by_client,
             remaining_clients: clients,
-            only_read_keys,
             ..
         } = progress;
         let clients = clients.get_or_insert_with(|| {
@@ -104,9 +90,6 @@ impl Tracking {
         let rest = clients.len().saturating_sub(CLIENTS_PER_STEP);
         for (number, client) in clients.drain(rest..) {
             let keys = keys_by_client.remove(&number).unwrap_or_default();
-            if client.has(flag::TRACKING_BCAST) && *only_read_keys {
-                continue;
-            }
             // The table does not know the reads of clients in broadcasting mode.
             if client.has(flag::TRACKING_BCAST) || keys.len() > LOST_KEYS_MAX {
                 sender.invalidate_all(&client);

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use super::{connect, gateway, key_of, start};
+use super::{connect, gateway, key_of, owner, start};
 use support::client::Client;
 use support::cluster::{Cluster, SHORT_TIMEOUT};
 use support::frame::Frame;
@@ -110,18 +110,18 @@ fn a_clients_own_write_is_invalidated_before_its_next_reply() {
     }
 }
 
-/// The first read on another node invalidates all keys. That removes the records of the reads in
-/// many steps, and tells the client only after the last one.
+/// The first read on another node invalidates all keys. However long that takes, no write in that
+/// time may reply without an invalidation.
 #[test]
 fn a_clients_own_write_is_invalidated_while_all_keys_are() {
     let cluster = start(&[]);
     let mut client = connect(&cluster, 0).hello3();
     client.check("CLIENT TRACKING ON", "OK");
-    let local = key_of(&cluster, 0);
-    for chunk in 0..200 {
-        let keys: Vec<String> = (0..1000)
-            .map(|at| format!("{{{local}}}{chunk}:{at}"))
-            .collect();
+    // These records would make a pass through the table last, in each shard.
+    let tags = (0..).map(|number| format!("tag:{number}"));
+    let local_tags = tags.filter(|tag| owner(&cluster, tag) == cluster.address(0));
+    for tag in local_tags.take(200) {
+        let keys: Vec<String> = (0..2_000).map(|at| format!("{{{tag}}}{at}")).collect();
         client.line(&format!("EXISTS {}", keys.join(" ")));
     }
 
@@ -198,9 +198,13 @@ fn invalidations_can_be_redirected_to_a_resp2_subscriber() {
     let mut client = connect(&cluster, 0);
     client.check(&format!("CLIENT TRACKING ON REDIRECT {id}"), "OK");
     client.check("CLIENT GETREDIR", &id.to_string());
-    client.line(&format!("GET {key}"));
-    connect(&cluster, 1).check(&format!("SET {key} v"), "OK");
-    assert_eq!(changed_keys(&subscriber.receive()), Some(vec![key]));
+
+    // All keys are invalidated when the first client starts to cache.
+    cluster.wait("the key is invalidated by its name", || {
+        client.line(&format!("GET {key}"));
+        connect(&cluster, 1).check(&format!("SET {key} v"), "OK");
+        changed_keys(&subscriber.receive()) == Some(vec![key.clone()])
+    });
 }
 
 /// A cache as client libraries have it.
