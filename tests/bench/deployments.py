@@ -43,12 +43,12 @@ def wait_until(what, condition):
 
 
 @contextlib.contextmanager
-def redis_cluster(*flags):
-    """Three primaries with a replica each. The primaries are the first of the six servers."""
+def redis_cluster(*flags, primaries=3):
+    """Primaries with a replica each. They are the first half of the servers."""
     with contextlib.ExitStack() as stack:
         flags = ["--bind", "127.0.0.1", "--cluster-enabled", "yes", "--repl-diskless-sync-delay", 0, *flags]
         nodes = []
-        for _ in range(6):
+        for _ in range(2 * primaries):
             folder = stack.enter_context(tempfile.TemporaryDirectory())
             nodes.append(stack.enter_context(Server("redis-server", *flags, "--dir", folder, "--cluster-port", reserve_port())))
         create = ["redis-cli", "--cluster", "create", *(node.address() for node in nodes), "--cluster-replicas", "1", "--cluster-yes"]

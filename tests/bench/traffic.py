@@ -1,20 +1,32 @@
 """Builds and steers the clients in the folder traffic."""
 import json
 import pathlib
+import random
 import subprocess
 import types
 
 import real_values
+from harness import MB
 
 SLOTS = 16384
 # A step of the fill has about 2 % of the keys that three nodes hold.
 STEP_KEYS_PER_MB = 250
+# Their bytes together are far more than a dictionary can hold.
+RANDOM_VALUES = 32
 
 
-def build(options):
+def build(options, random_value_bytes=0):
+    """Builds the clients, and writes their values: real JSON, or random bytes of this length."""
     sources = sorted(pathlib.Path(__file__).with_suffix("").glob("*.go"))
     subprocess.run(["go", "build", "-buildvcs=false", "-o", options.folder / "load", *sources], check=True)
-    (options.folder / "values").write_bytes(b"\n".join(real_values.first_values(options.corpora, "flights-json")))
+    if random_value_bytes:
+        values = [random.randbytes(random_value_bytes).replace(b"\n", b" ") for _ in range(RANDOM_VALUES)]
+    else:
+        values = real_values.first_values(options.corpora, "flights-json")
+    (options.folder / "values").write_bytes(b"\n".join(values))
+
+    # A step of long values has a sixth of the keys that three nodes hold.
+    options.step_keys = options.megabytes * MB // 4 // random_value_bytes if random_value_bytes else options.megabytes * STEP_KEYS_PER_MB
 
 
 def slot_owners(node):
@@ -40,7 +52,7 @@ class Load(subprocess.Popen):
     def __init__(self, options):
         flags = [f"-values={options.folder / 'values'}", f"-database={options.database}", f"-hashes={options.hashes}"]
         super().__init__([options.folder / "load", *flags], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-        self.step_keys = STEP_KEYS_PER_MB * options.megabytes
+        self.step_keys = options.step_keys
         self.filled_keys = 0
 
     def order(self, verb, **fields):

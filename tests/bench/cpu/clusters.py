@@ -23,6 +23,18 @@ AGEING_SHARE = 0.1
 LRU_TICK_S = 1.1
 
 
+@dataclasses.dataclass(frozen=True)
+class Setup:
+    """Redis has as many primaries as Larder has nodes."""
+
+    nodes: int = 3
+    # With 0, the values are short, real JSON.
+    random_value_bytes: int = 0
+
+    def megabytes(self, for_short_values):
+        return for_short_values * (4 if self.random_value_bytes else 1)
+
+
 @dataclasses.dataclass
 class Cluster:
     # All processes whose work counts.
@@ -65,7 +77,7 @@ class Cluster:
 
 def start_larder(stack, program, options):
     flags = ["--threads", options.workers, "--maxmemory", f"{options.megabytes}mb", "--compression", options.compression]
-    nodes = stack.enter_context(larder_cluster(program, *flags))
+    nodes = stack.enter_context(larder_cluster(program, *flags, machines=[None] * options.setup.nodes))
     gateway = nodes[0].address(nodes[0].gateway_port)
     return Cluster(nodes, slot_owners(nodes[0]), [gateway] * SLOTS, nodes, stack.enter_context(Load(options)))
 
@@ -80,8 +92,8 @@ def wait_for_replicas(primaries):
 
 
 def start_redis_cluster(stack, options):
-    servers = stack.enter_context(redis_cluster(*redis_flags(options)))
-    primaries = servers[:3]
+    servers = stack.enter_context(redis_cluster(*redis_flags(options), primaries=options.setup.nodes))
+    primaries = servers[: options.setup.nodes]
     wait_for_replicas(primaries)
     return Cluster(servers, slot_owners(servers[0]), [], primaries, stack.enter_context(Load(options)))
 

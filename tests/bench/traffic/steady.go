@@ -4,20 +4,15 @@ package main
 import (
 	"errors"
 	"maps"
-	"math"
 	"math/rand"
 	"slices"
-	"sort"
 	"sync"
 	"sync/atomic"
 	"time"
 )
 
-const (
-	// No fill reaches this number.
-	firstNewKey  = 10_000_000_000
-	zipfExponent = 0.99
-)
+// No fill reaches this number.
+const firstNewKey = 10_000_000_000
 
 // A shape says what each connection of a steady load does.
 type shape struct {
@@ -26,9 +21,8 @@ type shape struct {
 	// The pause between the last reply and the next pipeline.
 	PauseMs int `json:"pause_ms"`
 	// All other requests are reads.
-	NewPercent       int  `json:"new_percent"`
-	OverwritePercent int  `json:"overwrite_percent"`
-	IsZipf           bool `json:"is_zipf"`
+	NewPercent       int `json:"new_percent"`
+	OverwritePercent int `json:"overwrite_percent"`
 	// Each pipeline ends with a WAIT, which does not count as a request.
 	HasWait bool `json:"has_wait"`
 }
@@ -45,15 +39,11 @@ func (s *steady) start(o order) {
 	s.isStopping.Store(false)
 	keys := o.keysByOwner()
 	addresses := slices.Sorted(maps.Keys(keys))
-	oldKey := map[string]func() int{}
-	for _, address := range addresses {
-		oldKey[address] = chooser(keys[address], o.Shape.IsZipf)
-	}
 
 	for number := 0; number < o.Shape.Connections; number++ {
 		address := addresses[number%len(addresses)]
 		s.running.Add(1)
-		go s.call(o, address, oldKey[address])
+		go s.call(o, address, keys[address])
 	}
 }
 
@@ -61,21 +51,6 @@ func (s *steady) start(o order) {
 func (s *steady) stop() {
 	s.isStopping.Store(true)
 	s.running.Wait()
-}
-
-// chooser returns a function that draws one of the keys.
-func chooser(keys []int, isZipf bool) func() int {
-	if !isZipf {
-		return func() int { return keys[rand.Intn(len(keys))] }
-	}
-
-	// rand.Zipf has no exponents below 1.
-	sums, total := make([]float64, len(keys)), 0.0
-	for rank := range keys {
-		total += math.Pow(float64(rank+1), -zipfExponent)
-		sums[rank] = total
-	}
-	return func() int { return keys[sort.SearchFloat64s(sums, rand.Float64()*total)] }
 }
 
 func (s *steady) newKey(o order, address string) int {
@@ -86,11 +61,12 @@ func (s *steady) newKey(o order, address string) int {
 	}
 }
 
-func (s *steady) call(o order, address string, oldKey func() int) {
+func (s *steady) call(o order, address string, keys []int) {
 	defer s.running.Done()
 	c := client{address: address}
 	defer c.close()
 
+	oldKey := func() int { return keys[rand.Intn(len(keys))] }
 	var reads []read
 	// The place of each read in the pipeline.
 	var places []int
