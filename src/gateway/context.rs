@@ -21,9 +21,19 @@ pub struct GatewayContext<'a> {
 impl GatewayContext<'_> {
     /// The order of the pending requests. The session keeps it, because a request that would run in
     /// place must ask it, too.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn order(&mut self) -> &mut Order {
-        self.session.forwarded.get_or_insert_default()
+        // Inline, the creation would keep this function from being inlined.
+        #[cold]
+        #[inline(never)]
+        fn new_order() -> Box<Order> {
+            Box::default()
+        }
+
+        match &mut self.session.forwarded {
+            Some(order) => order,
+            none => none.insert(new_order()),
+        }
     }
 
     /// The latest routing view.

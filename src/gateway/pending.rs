@@ -249,7 +249,7 @@ pub(crate) struct PendingRequest {
     /// The client's protocol version when it sent the request.
     pub proto: Proto,
     /// Replies to later requests that ran on this node.
-    pub deferred_output: Reply,
+    deferred_output: Option<Box<Reply>>,
     /// All its memory except the replies to its present parts.
     pub charge: Charge,
 }
@@ -262,8 +262,19 @@ impl PendingRequest {
         merge: MergeRule,
         writes: bool,
     ) -> Self {
+        let parts = parts.into_iter().map(Into::into).collect();
+        Self::with_parts(kind, parts, merge, writes)
+    }
+
+    #[inline(always)]
+    fn with_parts(
+        kind: RequestKind,
+        parts: SmallVec<[RequestPart; 1]>,
+        merge: MergeRule,
+        writes: bool,
+    ) -> Self {
         Self {
-            parts: parts.into_iter().map(Into::into).collect(),
+            parts,
             merge,
             coverage: None,
             writes,
@@ -271,14 +282,15 @@ impl PendingRequest {
             suppress_reply: false,
             kind,
             proto: Proto::Resp2,
-            deferred_output: Reply::default(),
+            deferred_output: None,
             charge: Charge::default(),
         }
     }
 
     /// Creates a request with a single part, whose reply is passed on unchanged.
+    #[inline(always)]
     pub(crate) fn single(kind: RequestKind, part: RequestPart, writes: bool) -> Self {
-        Self::new(kind, [part], MergeRule::AsIs, writes)
+        Self::with_parts(kind, SmallVec::from_buf([part]), MergeRule::AsIs, writes)
     }
 
     /// Keeps what `append` writes behind this request's reply, and returns its length.
@@ -287,8 +299,9 @@ impl PendingRequest {
         account: &Rc<Account>,
         append: impl FnOnce(&mut Reply),
     ) -> usize {
-        self.charge
-            .add_output(account, &mut self.deferred_output, append)
+        let new_output = || Box::new(Reply::new(self.proto));
+        let output = self.deferred_output.get_or_insert_with(new_output);
+        self.charge.add_output(account, output, append)
     }
 
     /// What a second run of one of its parts would do.
@@ -337,8 +350,9 @@ impl PendingRequest {
             .add(account, lengths.map(|length| PART_BYTES + length).sum());
     }
 
-    /// Writes the merged reply and the output that follows it. All parts must be done.
-    pub(crate) fn write_reply(mut self, rng: &mut Rng, out: &mut Reply) {
+    /// Writes the merged reply and the output that follows it. All parts must be done. Returns the
+    /// length of that output.
+    pub(crate) fn write_reply(&mut self, rng: &mut Rng, out: &mut Reply) -> usize {
         assert!(
             self.parts.iter().all(|part| part.reply().is_some()),
             "a request replies when all its parts are done"
@@ -364,9 +378,13 @@ impl PendingRequest {
                 _ => self.write_merged(rng, out),
             }
         }
-        if !self.deferred_output.is_empty() {
-            out.append(self.deferred_output);
-        }
+
+        let Some(deferred) = self.deferred_output.take() else {
+            return 0;
+        };
+        let deferred_bytes = deferred.pending_bytes();
+        out.append(*deferred);
+        deferred_bytes
     }
 
     fn write_merged(&self, rng: &mut Rng, out: &mut Reply) {

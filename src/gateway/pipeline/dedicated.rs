@@ -141,9 +141,9 @@ impl Pipeline {
         &mut self,
         context: &mut GatewayContext<'_>,
         id: PartId,
-        request: &mut PendingRequest,
         key: UpstreamKey,
     ) {
+        let request = &mut self.pending[id.request];
         if let Some(denied) = self
             .remote_block
             .as_ref()
@@ -163,17 +163,12 @@ impl Pipeline {
                 .upstream
                 .get_or_insert_with(|| context.upstreams.watcher(key)),
             (RequestKind::ExecAfterWatch, _, Some(upstream)) => upstream,
-            _ => return self.send_blocking(context, key, part),
+            _ => return self.send_blocking(context, id, key),
         };
         part.send(upstream, &self.notifier);
     }
 
-    fn send_blocking(
-        &mut self,
-        context: &GatewayContext<'_>,
-        key: UpstreamKey,
-        part: &mut RequestPart,
-    ) {
+    fn send_blocking(&mut self, context: &GatewayContext<'_>, id: PartId, key: UpstreamKey) {
         let Some(remote_block) = &mut self.remote_block else {
             return;
         };
@@ -187,7 +182,7 @@ impl Pipeline {
             .unwrap_or_else(|| DedicatedUpstream::open(context.upstreams, &self.notifier, key));
 
         dedicated.set_user(&Caller::of(context.session, &mut self.caller));
-        part.state = PartState::Sent(remote_block.send(
+        self.pending[id.request].parts[id.part].state = PartState::Sent(remote_block.send(
             &dedicated,
             &self.notifier,
             context.worker.state.unix_time(),

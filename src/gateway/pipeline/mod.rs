@@ -386,7 +386,7 @@ impl Pipeline {
     }
 
     /// Adds a request to the pending ones, and starts its parts.
-    #[inline]
+    #[inline(always)]
     fn enqueue(
         &mut self,
         context: &mut GatewayContext<'_>,
@@ -399,7 +399,7 @@ impl Pipeline {
         self.start_parts(context, Permissions::Checked);
     }
 
-    #[inline]
+    #[inline(always)]
     fn push(
         &mut self,
         context: &mut GatewayContext<'_>,
@@ -417,7 +417,6 @@ impl Pipeline {
         request.charge_parts(&self.notifier.account, self.later_waves.iter().flatten());
         request.suppress_reply = context.session.reply_mode != ReplyMode::On;
         request.proto = reply.proto();
-        request.deferred_output = Reply::new(reply.proto());
 
         // The output so far belongs behind the previous request, so it is moved before this one
         // becomes the last.
@@ -564,14 +563,12 @@ impl Pipeline {
 
             self.fill_poll = None;
             context.order().pop();
-            let Some(mut done) = self.pending.pop_front() else {
-                return false;
-            };
+            let done = &mut self.pending[0];
             if let Some(remote_block) = &self.remote_block {
-                remote_block.report_denial(&mut done);
+                remote_block.report_denial(done);
             }
-            self.deferred_bytes -= done.deferred_output.pending_bytes();
-            done.write_reply(&mut context.worker.state.rng, out);
+            self.deferred_bytes -= done.write_reply(&mut context.worker.state.rng, out);
+            self.pending.pop_front();
             if !self.has_pending() {
                 return false;
             }
@@ -621,7 +618,7 @@ impl Pipeline {
     }
 
     /// Drops the requests that the order has dropped, and sets the timer for its held parts.
-    #[inline]
+    #[inline(always)]
     fn follow_order(&mut self, context: &mut GatewayContext<'_>) {
         let kept = context.order().len();
         if kept < self.pending.len() {

@@ -28,26 +28,25 @@ const BLOCKED_MIN: Duration = Duration::from_millis(500);
 
 impl Pipeline {
     /// Takes the outcomes that have arrived for this many of the first pending requests.
+    #[inline(always)]
     pub(super) fn take_outcomes(&mut self, context: &mut GatewayContext<'_>, requests: usize) {
-        let mut pending = mem::take(&mut self.pending);
-        'requests: for (at, request) in pending.iter_mut().take(requests).enumerate() {
-            for part in 0..request.parts.len() {
+        'requests: for at in 0..requests.min(self.pending.len()) {
+            for part in 0..self.pending[at].parts.len() {
                 let id = PartId { request: at, part };
+                let request = &mut self.pending[at];
                 let PartState::Sent(call) = &request.parts[part].state else {
                     continue;
                 };
                 match call.take() {
                     CallOutcome::Pending => continue,
                     CallOutcome::Reply(reply) => finish_part(context.order(), id, request, reply),
-                    outcome => self.fail_part(context, id, request, &outcome),
+                    outcome => self.fail_part(context, id, &outcome),
                 }
                 if at >= context.order().len() {
                     break 'requests;
                 }
             }
         }
-
-        self.pending = pending;
         self.follow_order(context);
     }
 
@@ -79,9 +78,11 @@ impl Pipeline {
         &mut self,
         context: &mut GatewayContext<'_>,
         id: PartId,
-        request: &mut PendingRequest,
         outcome: &CallOutcome,
     ) {
+        self.record_failure(id, outcome, context.worker);
+
+        let request = &mut self.pending[id.request];
         let part = &request.parts[id.part];
         let failure = match *outcome {
             // Nodes with different tables may name each other. After too many redirects the part is
@@ -114,7 +115,6 @@ impl Pipeline {
         }
         part.has_failed = true;
         part.moved_to = None;
-        self.record_failure(request.kind, part, outcome, context.worker);
 
         match context.order().fail(id, failure, class, keys) {
             Action::Close => {}
@@ -163,14 +163,10 @@ impl Pipeline {
     }
 
     /// Updates the state of watched keys and blocking commands after a failure.
-    fn record_failure(
-        &mut self,
-        kind: RequestKind,
-        part: &mut RequestPart,
-        outcome: &CallOutcome,
-        worker: &WorkerLocal,
-    ) {
-        match (kind, &mut self.watch, &self.remote_block) {
+    fn record_failure(&mut self, id: PartId, outcome: &CallOutcome, worker: &WorkerLocal) {
+        let request = &mut self.pending[id.request];
+        let part = &mut request.parts[id.part];
+        match (request.kind, &mut self.watch, &self.remote_block) {
             (RequestKind::Watch, Some(watch), _) => {
                 // The keys of earlier WATCH commands were watched on the failed upstream, so EXEC
                 // could miss their changes.

@@ -73,9 +73,8 @@ impl Pipeline {
         permissions: Permissions,
     ) {
         let view = context.view();
-        let mut pending = mem::take(&mut self.pending);
         while let Some(id) = context.order().poll_start() {
-            let request = &mut pending[id.request];
+            let request = &mut self.pending[id.request];
             let part = &request.parts[id.part];
 
             // For RANDOMKEY, the gateway adds a DBSIZE, for which the user needs no permission.
@@ -84,12 +83,10 @@ impl Pipeline {
                 && let Some(error) = denial(context, part)
             {
                 refuse_part(context, id, request, &error);
-            } else if let Err(outcome) = self.start_part(context, &view, id, request) {
-                self.fail_part(context, id, request, &outcome);
+            } else if let Err(outcome) = self.start_part(context, &view, id) {
+                self.fail_part(context, id, &outcome);
             }
         }
-
-        self.pending = pending;
         self.follow_order(context);
     }
 
@@ -103,8 +100,8 @@ impl Pipeline {
         context: &mut GatewayContext<'_>,
         view: &RoutingView,
         id: PartId,
-        request: &mut PendingRequest,
     ) -> Result<(), CallOutcome> {
+        let request = &mut self.pending[id.request];
         let part = &mut request.parts[id.part];
         let hub = &context.worker.hub;
         part.tried_at = Some(hub.run_time());
@@ -125,9 +122,9 @@ impl Pipeline {
         let is_local =
             member.is_some_and(|member| member.id == view.node_id) && part.moved_to.is_none();
         let has_started = if is_local && request.kind.is_shared() && !part.meets_script {
-            self.run_part_here(context, id, request)?
+            self.run_part_here(context, id)?
         } else if let Some(address) = part.moved_to.or(member.map(|member| member.peer_address)) {
-            self.send_part(context, view, id, request, address)?
+            self.send_part(context, view, id, address)?
         } else {
             if let Some(slot) = part.slot() {
                 // A database has no owner before its first use, so this request may have to ask for
@@ -140,6 +137,7 @@ impl Pipeline {
             return Err(CallOutcome::Unsent);
         };
 
+        let request = &self.pending[id.request];
         if has_started && request.writes {
             record_part(context.session, &request.parts[id.part], view.table.version);
         }
@@ -151,12 +149,12 @@ impl Pipeline {
         &mut self,
         context: &mut GatewayContext<'_>,
         id: PartId,
-        request: &mut PendingRequest,
     ) -> Result<bool, CallOutcome> {
         if !context.order().start(id, LinkId::NONE) {
             return Ok(false);
         }
 
+        let request = &mut self.pending[id.request];
         let part = &mut request.parts[id.part];
         match run_locally(context, request.proto, part, &self.notifier) {
             Some(reply) => finish_part(context.order(), id, request, reply),
@@ -178,10 +176,10 @@ impl Pipeline {
         context: &mut GatewayContext<'_>,
         view: &RoutingView,
         id: PartId,
-        request: &mut PendingRequest,
         address: SocketAddr,
     ) -> Result<bool, CallOutcome> {
-        let part = &mut request.parts[id.part];
+        let request = &self.pending[id.request];
+        let part = &request.parts[id.part];
         let key = UpstreamKey {
             address,
             proto: request.proto,
@@ -197,11 +195,13 @@ impl Pipeline {
             RequestKind::Write => context.upstreams.write_upstream(key),
             RequestKind::Script => self.script_upstream(context.upstreams, key),
             RequestKind::Blocking | RequestKind::Watch | RequestKind::ExecAfterWatch => {
-                self.send_dedicated(context, id, request, key);
+                self.send_dedicated(context, id, key);
                 return Ok(true);
             }
         };
 
+        let request = &mut self.pending[id.request];
+        let part = &mut request.parts[id.part];
         let order = context.order();
         // A request that is in an upstream cannot be dropped when its client leaves. So a held
         // write stays in the pipeline until the handshake has succeeded.
