@@ -44,7 +44,7 @@ pub mod lease;
 pub mod owner_ages;
 pub mod placement;
 pub mod rebalance;
-mod replica_placement;
+pub mod replica_placement;
 pub mod routing;
 pub mod saved_node;
 pub mod sickness;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Judge, Measurement};
+use crate::replica_placement::Partners;
 use crate::slot_table::examples::{commit, emptied_since, fail, member, replicated, run_primaries};
 use crate::slot_table::{SlotTable, TableChange};
 use larder_base::clock::RunTime;
@@ -149,7 +150,7 @@ fn slots_go_around_a_broken_path() {
         assert_eq!(scene.run(10, |ends| ends.contains(&2).then_some(1)), [1]);
 
         let table = &mut scene.table;
-        for change in table.replica_plan(&[]).changes(member(1).id) {
+        for change in table.replica_plan(&[], Partners::Two).changes(member(1).id) {
             assert!(!change.joins || change.replica == member(2).id);
         }
         run_primaries(table, &BTreeSet::new());

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::replica_placement::Partners;
 use larder_base::clock::UnixTime;
 use larder_base::slot::SLOT_COUNT;
 
@@ -163,7 +164,7 @@ pub(super) fn step(table: &mut SlotTable, newcomers: &BTreeSet<NodeId>, copied: 
     for primary in table.present().cloned().collect::<Vec<_>>() {
         let NodeProcess { id, incarnation } = primary.process();
         compare_copies(table, primary.process());
-        let mut changes = table.replica_plan(&[]).changes(id);
+        let mut changes = table.replica_plan(&[], Partners::Two).changes(id);
         for change in changes.iter_mut().filter(|change| change.joins) {
             // Copies arrive in batches, and the plan must not change its mind in between.
             let batch: SlotSet = SlotSet::from_ranges(&change.slots)

@@ -16,7 +16,7 @@ use super::{Member, MembershipState, SlotRange, SlotTable};
 use crate::databases;
 use crate::id::NodeId;
 use crate::placement::{Candidate, NO_OWNER};
-use crate::replica_placement::{Rebalance, place_by_primary, place_replicas};
+use crate::replica_placement::{Partners, Rebalance, place_replicas};
 use crate::slot_set::SlotSet;
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::slot::{SLOT_COUNT, Slot};
@@ -34,7 +34,7 @@ pub struct ReplicaPlan<'a> {
 impl SlotTable {
     /// Computes the plan in O(slots). Once no slot has to move, new replicas avoid the members that
     /// are `out_of_memory`.
-    pub fn replica_plan(&self, out_of_memory: &[NodeId]) -> ReplicaPlan<'_> {
+    pub fn replica_plan(&self, out_of_memory: &[NodeId], partners: Partners) -> ReplicaPlan<'_> {
         let mut present = vec![NO_REPLICAS; self.all_slots_count()];
         for range in &self.ranges {
             present[range.numbers()].fill(self.without_stopped_copies(range).in_sync);
@@ -71,7 +71,14 @@ impl SlotTable {
         let (hash_present, database_present) = present.split_at(SLOT_COUNT);
         let mut wanted = match count {
             0 => vec![NO_REPLICAS; SLOT_COUNT],
-            _ => place_replicas(hash_targets, &candidates, count, hash_present, rebalance),
+            _ => place_replicas(
+                hash_targets,
+                &candidates,
+                count,
+                hash_present,
+                rebalance,
+                partners,
+            ),
         };
         wanted.extend(databases::place_replicas(
             database_targets,
@@ -171,19 +178,6 @@ impl SlotTable {
 }
 
 impl ReplicaPlan<'_> {
-    /// Gives all hash slots of a primary the same replicas, because some clients keep one list of
-    /// them for each primary. The plan stays as it is while slots have to move, or if a node would
-    /// be overloaded.
-    pub fn group_by_primary(&mut self) {
-        let owners = &self.table.owners()[..SLOT_COUNT];
-        let count = usize::from(self.table.replicas);
-        if self.table.target_owners().starts_with(owners)
-            && let Some(grouped) = place_by_primary(owners, &self.table.replica_candidates(), count)
-        {
-            self.wanted[..SLOT_COUNT].copy_from_slice(&grouped);
-        }
-    }
-
     /// Slots of which a member should be a replica.
     pub fn slots_of(&self, replica: NodeId) -> SlotSet {
         let Some(index) = self.table.index_of(replica) else {

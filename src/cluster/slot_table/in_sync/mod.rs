@@ -472,7 +472,8 @@ mod tests {
             let mut table = replicated(count, 1);
             commit(&mut table, &TableChange::Join(member(count)));
             let copied: usize = settle(&mut table).iter().sum();
-            let share = 2 * SLOT_COUNT / usize::from(count + 1);
+            // It gets slots and replicas, and its slots need replicas at its partners.
+            let share = 3 * SLOT_COUNT / usize::from(count + 1);
             assert!(
                 copied < share * 11 / 10,
                 "{count} nodes: {copied} slots for a share of {share}"

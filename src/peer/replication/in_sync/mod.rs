@@ -30,6 +30,7 @@ use larder_base::clock::{MonoTime, RunTime};
 use larder_base::invariant;
 use larder_cluster::copies::{CopyEvent, CopyState, CopyStates, TableFacts};
 use larder_cluster::id::{NodeId, NodeProcess};
+use larder_cluster::replica_placement::Partners;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::SlotTable;
 
@@ -351,14 +352,14 @@ impl InSyncSets {
     }
 
     fn plan(&mut self) -> SlotSet {
-        let mut plan = self
-            .table
-            .replica_plan(&self.out_of_memory.keys().copied().collect::<Vec<_>>());
-        // The grouping does not avoid full nodes, so it would plan the refused copies again.
-        if self.node.hub().config.load().cluster_announce_replicas && self.out_of_memory.is_empty()
-        {
-            plan.group_by_primary();
-        }
+        let partners = if self.node.hub().config.load().cluster_announce_replicas {
+            Partners::One
+        } else {
+            Partners::Two
+        };
+        let out_of_memory = Vec::from_iter(self.out_of_memory.keys().copied());
+        let plan = self.table.replica_plan(&out_of_memory, partners);
+
         for replica in self.replicas.values_mut() {
             replica.planned_joins = SlotSet::default();
             replica.leaves = SlotSet::default();
