@@ -4,6 +4,7 @@
 //! path is *bad* if it does not answer, or is much slower than the others. The member with the most
 //! bad paths is the *suspect*, and so on until no bad path is left. One that stays a suspect is
 //! *sick*, and steps aside. If a minority does not explain the bad paths, nobody is a suspect.
+//! At most one member is aside for slowness.
 
 mod paths;
 #[cfg(test)]
@@ -27,6 +28,9 @@ const OBSERVATION_MIN: Duration = Duration::from_secs(4);
 const STALL_MIN: Duration = Duration::from_secs(1);
 /// No round trip below the node timeout divided by this is slow: 25 ms by default.
 const SLOW_DIVISOR: u32 = 28;
+/// A broken path is silent for at least this many typical round trips. On a network that loses
+/// packets everywhere, TCP may double its wait for a retransmission six times.
+const SILENT_ROUND_TRIPS: u32 = 64;
 /// Time for which a sick member must be well before its first return.
 const FIRST_RETURN: Duration = Duration::from_secs(10);
 /// That time grows by this factor with each relapse. Some faults show only under load.
@@ -135,7 +139,8 @@ impl Judge {
         self.update_cases(table, now);
 
         let observation = Limits::of_table(table).observation;
-        let broken = self.paths.broken(table, observation);
+        let retransmissions = self.paths.typical(table).saturating_mul(SILENT_ROUND_TRIPS);
+        let broken = self.paths.broken(table, observation.max(retransmissions));
         let slow = self.paths.slow(table);
         let mut sick = Vec::new();
         for member in &table.members {
@@ -161,6 +166,12 @@ impl Judge {
         // for its return.
         sick.cold_sort_by_key(|(is_suspect, member, _)| {
             (!member.is_present(), !is_suspect, !member.is_sick())
+        });
+        // A slow member loses its copies at once, and a crash needs them.
+        let mut slow_members = 0;
+        sick.retain(|(_, _, sickness)| {
+            slow_members += usize::from(*sickness == Sickness::Slow);
+            *sickness != Sickness::Slow || slow_members == 1
         });
         sick.truncate(sick_max(table));
 

@@ -48,6 +48,13 @@ fn mean<'a>(rounds: impl IntoIterator<Item = &'a Round>) -> Option<Duration> {
     total_ns.checked_div(answers).map(Duration::from_nanos)
 }
 
+/// The lower one of two middle times, and zero without any.
+fn median(mut times: Vec<Duration>) -> Duration {
+    times.cold_sort();
+    let middle = times.len().saturating_sub(1) / 2;
+    times.get(middle).copied().unwrap_or_default()
+}
+
 impl MeasuredPaths {
     /// Adds a measurement, if both of its ends are present members.
     pub(super) fn record(
@@ -109,28 +116,32 @@ impl MeasuredPaths {
             .flat_map(|path| &path.rounds)
     }
 
-    /// The paths that are much slower than the typical one, in both directions. That is the median
-    /// of each member's fastest path, which a sick minority does not change.
-    pub(super) fn slow(&self, table: &SlotTable) -> BTreeSet<NodePath> {
+    /// The mean round trip of each answered path, in both directions.
+    fn times(&self, table: &SlotTable) -> BTreeMap<NodePath, Duration> {
         let mut times = BTreeMap::new();
-        let mut fastest = BTreeMap::new();
         for (&path, _) in self.between_present(table) {
-            let Some(time) = mean(self.rounds(path)) else {
-                continue;
-            };
-            for path in [path, path.reversed()] {
-                times.insert(path, time);
-                let fastest = fastest.entry(path.from).or_insert(time);
-                *fastest = time.min(*fastest);
+            if let Some(time) = mean(self.rounds(path)) {
+                times.extend([(path, time), (path.reversed(), time)]);
             }
         }
+        times
+    }
 
-        let mut fastest = Vec::from_iter(fastest.into_values());
-        fastest.cold_sort();
-        let typical = fastest.get(fastest.len() / 2).copied().unwrap_or_default();
-        let limit = typical
-            .saturating_mul(SLOW_FACTOR)
-            .max(Limits::of_table(table).slow);
+    /// The median of each member's median round trip, which a sick minority does not change. The
+    /// fastest paths would not do, because among equally slow members each one has a lucky path.
+    pub(super) fn typical(&self, table: &SlotTable) -> Duration {
+        let mut by_member = BTreeMap::<NodeId, Vec<Duration>>::new();
+        for (path, time) in self.times(table) {
+            by_member.entry(path.from).or_default().push(time);
+        }
+        median(by_member.into_values().map(median).collect())
+    }
+
+    /// The paths that are much slower than the typical one, in both directions.
+    pub(super) fn slow(&self, table: &SlotTable) -> BTreeSet<NodePath> {
+        let limit = self.typical(table).saturating_mul(SLOW_FACTOR);
+        let limit = limit.max(Limits::of_table(table).slow);
+        let mut times = self.times(table);
         times.retain(|_, time| *time > limit);
         times.into_keys().collect()
     }

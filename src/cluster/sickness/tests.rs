@@ -88,8 +88,27 @@ fn a_slow_member_may_remove_no_replica_and_steps_aside_with_its_keys() {
 }
 
 #[test]
-fn only_a_minority_steps_aside() {
-    assert_eq!(Scene::new(5, 1).run(20, slow_at(&[1, 3])), [1, 3]);
+fn equally_slow_members_stay_although_each_has_a_lucky_path() {
+    // Members that pause at similar times have short round trips.
+    let round_trip_ms = |[from, to]: [u8; 2]| match from.abs_diff(to) {
+        1 => Some(2),
+        _ if from.max(to) < 5 => Some(20),
+        _ => Some(60),
+    };
+    assert_eq!(Scene::new(9, 1).run(20, round_trip_ms), []);
+}
+
+#[test]
+fn a_silence_of_few_round_trips_breaks_no_path() {
+    let lossy = |ends| (ends != [1, 0]).then_some(300);
+    let mut scene = Scene::new(5, 1);
+    assert_eq!(scene.run(15, lossy), []);
+    assert_eq!(scene.run(10, lossy), [0]);
+}
+
+#[test]
+fn only_one_of_a_minority_steps_aside() {
+    assert_eq!(Scene::new(5, 1).run(20, slow_at(&[1, 3])), [1]);
     assert!(Scene::new(5, 1).run(20, slow_at(&[1, 2, 3])).is_empty());
     assert!(Scene::new(4, 1).run(20, slow_at(&[1, 2])).is_empty());
 
