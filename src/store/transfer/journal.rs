@@ -11,7 +11,9 @@
 //! next one. That happens at a flush, a purge, and the bound on its memory.
 
 use std::collections::BTreeSet;
+use std::mem::{replace, take};
 
+use ahash::RandomState;
 use serde::{Deserialize, Serialize};
 
 use crate::local_slot::LocalSlot;
@@ -27,6 +29,9 @@ pub(super) const SECTION_BYTES: usize = 16 * 1024;
 /// Checkpoints of one slot. A further one replaces the latest, because an absent node needs the
 /// earliest.
 const CHECKPOINTS_MAX: usize = 8;
+
+/// Equal tags cost only time, so it needs no secret.
+const TAG_HASHER: RandomState = RandomState::with_seeds(1, 2, 3, 4);
 
 /// A point in the history of a slot; see the module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,10 +73,47 @@ pub(super) struct Section {
     pub(super) names: KeyNames,
 }
 
+/// The sections of a journal. Each write adds a name to the last one, so that is not behind a
+/// pointer, which would be a cache miss.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "Vec<Section>", into = "Vec<Section>")]
+pub(super) struct Sections {
+    earlier: Vec<Section>,
+    last: Option<Section>,
+}
+
+impl Sections {
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Section> {
+        self.earlier.iter().chain(&self.last)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.last.is_none()
+    }
+}
+
+impl From<Vec<Section>> for Sections {
+    fn from(mut earlier: Vec<Section>) -> Self {
+        let last = earlier.pop();
+        earlier.shrink_to_fit();
+        Self { earlier, last }
+    }
+}
+
+impl From<Sections> for Vec<Section> {
+    fn from(Sections { mut earlier, last }: Sections) -> Self {
+        earlier.extend(last);
+        earlier
+    }
+}
+
 /// The journal of one slot. It is empty, or begins with a checkpoint.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Journal {
-    pub(super) sections: Vec<Section>,
+    pub(super) sections: Sections,
+    /// Some bits of the hash of the last name. Reading the name itself would be a cache miss.
+    #[serde(skip)]
+    last_tag: u16,
     /// The slot has got a replica since its last checkpoint.
     has_new_replica: bool,
     /// The log has had an expiration or the removal of an expired key since, which only the
@@ -86,7 +128,7 @@ impl Journal {
             .iter()
             .map(|section| section.names.0.capacity())
             .sum();
-        names + size_of_val(&*self.sections)
+        names + self.sections.iter().count() * size_of::<Section>()
     }
 
     /// Whether the primary should add a checkpoint. One that `trims` is worth it while there are
@@ -101,32 +143,26 @@ impl Journal {
                 .any(|section| section.names.bytes() > 0)
         };
         self.has_new_replica
-            || trims && (self.has_other_records || self.sections.len() > 2 || has_names())
+            || trims && (self.has_other_records || self.sections.iter().count() > 2 || has_names())
     }
 
     fn add_checkpoint(&mut self, checkpoint: Checkpoint, trims: bool) {
         let has_checkpoint = |section: &Section| section.checkpoint.is_some();
-        if let Some(latest) = self.sections.iter().rposition(has_checkpoint) {
+        let mut sections = Vec::from(take(&mut self.sections));
+        if let Some(latest) = sections.iter().rposition(has_checkpoint) {
             if trims {
-                self.sections.drain(..latest);
-                self.sections.shrink_to(self.sections.len() + 1);
-            } else if self
-                .sections
-                .iter()
-                .filter(|section| has_checkpoint(section))
-                .count()
-                >= CHECKPOINTS_MAX
-            {
-                self.sections[latest].checkpoint = None;
-                self.sections.pop_if(|last| last.names.bytes() == 0);
+                sections.drain(..latest);
+            } else if sections.iter().filter(|it| has_checkpoint(it)).count() >= CHECKPOINTS_MAX {
+                sections[latest].checkpoint = None;
+                sections.pop_if(|last| last.names.bytes() == 0);
             }
         }
 
-        self.sections.reserve_exact(1);
-        self.sections.push(Section {
+        sections.push(Section {
             checkpoint: Some(checkpoint),
             names: KeyNames::default(),
         });
+        self.sections = sections.into();
         self.has_new_replica = false;
         self.has_other_records = false;
     }
@@ -172,14 +208,15 @@ impl Journals {
     /// Records a change of a key. Returns whether the counted memory may have changed.
     #[inline]
     pub(crate) fn record(&mut self, slot: LocalSlot, key: &[u8]) -> bool {
-        let sections = &mut self.slots[slot.index()].sections;
-        // A hot key is often the only one that changes in its slot.
-        let Some(Section { names, .. }) = sections
-            .last_mut()
-            .filter(|last| last.names.iter().next() != Some(key))
-        else {
+        let journal = &mut self.slots[slot.index()];
+        let Some(Section { names, .. }) = &mut journal.sections.last else {
             return false;
         };
+        // A hot key is often the only one that changes in its slot.
+        let tag = TAG_HASHER.hash_one(key) as u16;
+        if replace(&mut journal.last_tag, tag) == tag && names.iter().next() == Some(key) {
+            return false;
+        }
         let Ok(length) = u16::try_from(key.len()) else {
             self.forget(slot);
             return true;
@@ -195,7 +232,8 @@ impl Journals {
         } else {
             names.0.shrink_to_fit();
             self.bytes += names.0.capacity() + size_of::<Section>();
-            sections.push(Section::default());
+            let Sections { earlier, last } = &mut journal.sections;
+            earlier.extend(last.replace(Section::default()));
         }
 
         let has_changed = self.bytes != before && self.counted_bytes() > 0;
@@ -259,7 +297,7 @@ impl Journals {
 
     pub(super) fn replace(&mut self, slot: LocalSlot, journal: Journal) {
         self.bytes += journal.bytes();
-        self.bytes -= std::mem::replace(&mut self.slots[slot.index()], journal).bytes();
+        self.bytes -= replace(&mut self.slots[slot.index()], journal).bytes();
     }
 }
 
@@ -278,7 +316,10 @@ mod tests {
 
     #[test]
     fn checkpoints_alone_take_bounded_memory() {
-        assert_eq!(after_many_restarts().sections.len(), CHECKPOINTS_MAX);
+        assert_eq!(
+            after_many_restarts().sections.iter().count(),
+            CHECKPOINTS_MAX
+        );
     }
 
     #[test]

@@ -36,8 +36,9 @@ fn journal_of(db: &Db, slot: LocalSlot) -> Option<&Journal> {
     Some(db.observers.get()?.journals.as_ref()?.of(slot))
 }
 
-fn sections_of(db: &Db, slot: LocalSlot) -> &[Section] {
-    journal_of(db, slot).map_or(&[], |journal| &journal.sections)
+fn sections_of(db: &Db, slot: LocalSlot) -> impl DoubleEndedIterator<Item = &Section> {
+    let journal = journal_of(db, slot).into_iter();
+    journal.flat_map(|journal| journal.sections.iter())
 }
 
 impl ShardGuard<'_> {
@@ -104,7 +105,7 @@ impl Keyspace {
         self.with_slots(slots, |slot, db, local| {
             let mut tails = Vec::new();
             let mut name_bytes = 0;
-            for (section, sections) in sections_of(db, local).iter().rev().zip(1..) {
+            for (section, sections) in sections_of(db, local).rev().zip(1..) {
                 name_bytes += section.names.bytes() as u64;
                 if let Some(checkpoint) = section.checkpoint {
                     tails.push(JournalTail {
@@ -127,14 +128,13 @@ impl Keyspace {
         for span in spans {
             for number in span.sections.clone() {
                 let names = self.with_slot(Slot::new(span.slot)?, |db, local| {
-                    let sections = sections_of(db, local);
                     let is_start = |section: &Section| {
                         section
                             .checkpoint
                             .is_some_and(|checkpoint| checkpoint.id == span.checkpoint_id)
                     };
-                    let start = sections.iter().position(is_start)?;
-                    Some(sections.get(start + number as usize)?.names.clone())
+                    let mut sections = sections_of(db, local).skip_while(|it| !is_start(it));
+                    Some(sections.nth(number as usize)?.names.clone())
                 })?;
                 bytes += 1 + names.bytes();
                 page.push(names);
