@@ -35,6 +35,7 @@ use crate::task_yield::wait_for_shards;
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
+use larder_cluster::slot_table::Member;
 use larder_hub::cluster::counters::increment;
 use larder_store::index::ScanPosition;
 use larder_store::shard_set::ShardSet;
@@ -90,23 +91,26 @@ impl<'a> Rounds<'a> {
         let replicas = node.streams().replicas();
         self.passes.retain(|replica, _| replicas.contains(replica));
 
+        let table = node.ownership().table();
+        let mut pairs = replicas.len();
         let mut highest_cost_bytes = 0;
         for replica in replicas {
+            let copies = table.in_sync_slots(replica.id);
+            let is_primary = |member: &&Member| table.owned_slots(member.id).intersects(&copies);
+            pairs = pairs.max(table.present().filter(is_primary).count());
+
             let pass = self.passes.entry(replica).or_default();
             highest_cost_bytes = highest_cost_bytes.max(pass.verify_next(node, replica).await);
         }
-        pause_after(
-            highest_cost_bytes,
-            node.ownership().table().present().count(),
-        )
+        pause_after(highest_cost_bytes, pairs)
     }
 }
 
-/// The pause after a round whose dearest portion had this cost, in a cluster with so many members.
-fn pause_after(cost_bytes: usize, members: usize) -> Duration {
-    // Each other member may be a replica of this node. It may also be a primary of the same
-    // replica, and knows nothing of this round. So each pair of nodes has an equal share.
-    let pairs = members.saturating_sub(1).max(1);
+/// The pause after a round whose dearest portion had this cost. `pairs` is the number of this
+/// node's replicas, or of a replica's primaries if that is higher. These know nothing of each
+/// other's rounds, so each has an equal share.
+fn pause_after(cost_bytes: usize, pairs: usize) -> Duration {
+    let pairs = pairs.max(1);
     PAUSE_MIN.max(PAUSE_PER_BYTE.mul_f64((PORTION_COST_BYTES + cost_bytes) as f64 * pairs as f64))
 }
 
@@ -458,7 +462,7 @@ mod tests {
             for cost_bytes in [0, 1 << 20, 512 << 20] {
                 let work = Duration::from_nanos(8 * cost_bytes as u64 * (members as u64 - 1));
                 assert!(
-                    work <= pause_after(cost_bytes, members) / 400,
+                    work <= pause_after(cost_bytes, members - 1) / 400,
                     "{members} members, {cost_bytes} bytes"
                 );
             }
