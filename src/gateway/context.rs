@@ -37,7 +37,7 @@ impl GatewayContext<'_> {
     }
 
     /// The latest routing view.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn view(&mut self) -> Rc<VersionedView> {
         let router = &self.worker.hub.cluster.router;
         Rc::clone(self.worker.state.routing.current(router))

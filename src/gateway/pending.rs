@@ -124,6 +124,7 @@ impl RequestPart {
     }
 
     /// Sends the part over an upstream.
+    #[inline(always)]
     pub(crate) fn send(&mut self, upstream: &Upstream, notifier: &Rc<ReplyNotifier>) {
         if let Some(caller) = &self.caller {
             upstream.set_caller(caller);
@@ -336,6 +337,7 @@ impl PendingRequest {
     }
 
     /// Counts its parts for the client, and those that will be sent `later`.
+    #[inline(always)]
     pub(crate) fn charge_parts<'a>(
         &mut self,
         account: &Rc<Account>,

@@ -28,6 +28,14 @@ impl LongInput {
         is_inside.then(|| self.bytes.slice_ref(argument))
     }
 
+    /// As [`Self::share`], for a request that takes nearly all of the buffer.
+    pub fn share_if_filled_by(&self, request: &[u8]) -> Option<Bytes> {
+        /// The part of the request's length that the buffer may have in addition.
+        const SPARE_DIVISOR: usize = 64;
+        let fills = self.capacity <= request.len() + request.len() / SPARE_DIVISOR;
+        self.share(request).filter(|_| fills)
+    }
+
     /// Returns the buffer and the position of its first unused byte. If a value has kept the
     /// buffer, the result is a copy of the unused bytes.
     pub fn into_rest(self, used_bytes: usize) -> (Vec<u8>, usize) {

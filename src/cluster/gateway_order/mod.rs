@@ -158,7 +158,7 @@ impl Order {
     }
 
     /// Adds a request with one part for each of `slots`, after [`Self::make_way`].
-    #[inline]
+    #[inline(always)]
     pub fn submit(
         &mut self,
         scope: Scope,
@@ -204,7 +204,7 @@ impl Order {
 
     /// The next part that may start. Before the next call, the caller must pass it to
     /// [`Self::start`], [`Self::postpone`], [`Self::fail`] or [`Self::finish`].
-    #[inline]
+    #[inline(always)]
     pub fn poll_start(&mut self) -> Option<PartId> {
         if self.has_client_left && self.has_met_outage {
             self.drop_waiting();
@@ -224,7 +224,7 @@ impl Order {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn next_unsent(&mut self) -> Option<PartId> {
         loop {
             let id = self.cursor;
@@ -259,7 +259,7 @@ impl Order {
     }
 
     /// Returns whether the part may take this link now. If so, it is in flight.
-    #[inline]
+    #[inline(always)]
     pub fn start(&mut self, id: PartId, link: LinkId) -> bool {
         let slot = self.part(id).slot;
         let may_start = slot.is_none_or(|slot| self.lanes.enter(slot, link));
@@ -275,7 +275,7 @@ impl Order {
     }
 
     /// Ends a part with a reply of its node or of the gateway.
-    #[inline]
+    #[inline(always)]
     pub fn finish(&mut self, id: PartId, ending: Ending) {
         let may_have_written = self.requests[id.request].writes && self.part(id).may_have_run;
         if ending == Ending::Error && may_have_written {
@@ -439,7 +439,7 @@ impl Order {
         self.must_search_again = true;
     }
 
-    #[inline]
+    #[inline(always)]
     fn set_state(&mut self, id: PartId, state: State) {
         let part = &mut self.requests[id.request].parts[id.part];
         let before = mem::replace(&mut part.state, state);

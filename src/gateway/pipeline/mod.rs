@@ -317,7 +317,7 @@ impl Pipeline {
 
         match plan.route {
             Route::Forward { slot, asks_to_wait } => {
-                let bytes = raw.map_or_else(|| encode(args), Bytes::copy_from_slice);
+                let bytes = raw.map_or_else(|| encode(args), |raw| keep(context, raw));
                 let mut part = RequestPart::new(PartTarget::Slot(slot), bytes, 1);
                 // The owner of a database records who has flushed it, so it must learn the client.
                 if !slot.is_hash_slot() && args[0].eq_ignore_ascii_case(b"flushdb") {
@@ -459,6 +459,7 @@ impl Pipeline {
     }
 
     /// Moves the output since the mark behind the last pending request.
+    #[inline(always)]
     fn defer_output(&mut self, reply: &mut Reply) {
         if let (Some(mark), Some(last)) = (self.mark.take(), self.pending.back_mut())
             && reply.bytes_since(mark) > 0
@@ -637,6 +638,18 @@ impl Pipeline {
             self.notifier.wake();
         }
     }
+}
+
+/// The bytes of a received request. A long one takes over the buffer that was filled for it.
+#[inline]
+fn keep(context: &GatewayContext<'_>, raw: &[u8]) -> Bytes {
+    let WorkerLocal { hub, state, .. } = &*context.worker;
+    let input = state.long_input.as_ref();
+    let Some(kept) = input.and_then(|input| input.share_if_filled_by(raw)) else {
+        return Bytes::copy_from_slice(raw);
+    };
+    hub.hand_over_input(&context.session.client, state.config());
+    kept
 }
 
 fn encode(args: Args<'_>) -> Bytes {

@@ -31,6 +31,7 @@ pub(super) enum Permissions {
 
 impl Pipeline {
     /// Adds to the parts that are not done what their node must know about the client.
+    #[inline(always)]
     pub(super) fn label_parts(
         &mut self,
         context: &mut GatewayContext<'_>,
