@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::node::Node;
@@ -27,6 +28,7 @@ use crate::transport::peer_error::PeerError;
 use crate::transport::pool::RequestHandler;
 use crate::transport::stream_link::StreamLink;
 use crate::transport::threads::run_on;
+use crate::transport::threads::task_result;
 use larder_base::limits::{PEER_INFLIGHT_BYTES, PEER_INFLIGHT_MIN_BYTES};
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_table::{TableChange, TableVersion};
@@ -85,7 +87,14 @@ impl RequestHandler for RpcServer {
     ) -> BoxFuture<'static, DisconnectReason> {
         let receiver = Arc::clone(self.node.receiver());
         Box::pin(async move {
-            let Err(end) = receiver.serve_stream(from, usize::from(sender), link).await;
+            // If this future is dropped, the task still applies what it has acknowledged.
+            let (_wanted, dismissal) = oneshot::channel();
+            let serving = tokio::spawn(async move {
+                receiver
+                    .serve_stream(from, usize::from(sender), link, dismissal)
+                    .await
+            });
+            let Err(end) = task_result(serving.await).await;
             end
         })
     }

@@ -2,6 +2,8 @@
 //!
 //! Without jemalloc as the allocator, numbers are 0 and texts are empty.
 
+use std::sync::LazyLock;
+
 use tikv_jemalloc_ctl::stats_print::{Options, stats_print};
 use tikv_jemalloc_ctl::{Access, AsName, arenas, epoch, opt, stats};
 
@@ -113,6 +115,22 @@ fn read_sparse_classes(share: usize) -> tikv_jemalloc_ctl::Result<SparseClasses>
 pub fn use_arena_of_values() {
     // This fails only for an arena that does not exist.
     let _ = "thread.arena\0".name().write(VALUE_ARENA);
+}
+
+/// Runs `allocate` in an arena whose freed pages are used again, also in a full cache. It is for
+/// the buffer of a long value. That does not grow within a command, and its size is
+/// [counted](super::resident::ResidentMemory::count_incoming) before, which returns surplus pages.
+pub fn with_reused_pages<T>(allocate: impl FnOnce() -> T) -> T {
+    static ARENA: LazyLock<Option<u32>> = LazyLock::new(|| "arenas.create\0".name().read().ok());
+
+    let name = "thread.arena\0".name();
+    let before: Option<u32> = ARENA.and_then(|arena| name.update(arena).ok());
+    let result = allocate();
+    if let Some(arena) = before {
+        // The arena exists, so this cannot fail.
+        let _ = name.write(arena);
+    }
+    result
 }
 
 /// While it exists, the calling thread allocates directly from the arena of values, which it keeps

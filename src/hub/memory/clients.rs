@@ -47,8 +47,8 @@ pub struct ClientBounds {
     pub request_max: i64,
 }
 
-/// The memory of a long change while it arrives from its primary. It counts until this value is
-/// dropped.
+/// The memory of a primary's change that arrives in parts, or waits for a shard. It counts until
+/// this value is dropped.
 #[derive(Debug, Default)]
 pub struct ArrivingChange {
     account: Option<Arc<AtomicUsize>>,
@@ -66,6 +66,11 @@ impl ArrivingChange {
         hub.balance_clients(&hub.config.load());
         hub.process.resident.count_incoming(&hub.keyspace, bytes);
     }
+
+    /// The bytes that it counts.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
 }
 
 impl Drop for ArrivingChange {
@@ -80,6 +85,11 @@ impl Hub {
     /// The memory of clients, held requests and Lua in the ledger.
     pub fn clients_bytes(&self) -> u64 {
         self.keyspace.ledger.budget().clients.cast_unsigned()
+    }
+
+    /// The sum of all [`ArrivingChange`] values.
+    pub fn arriving_bytes(&self) -> usize {
+        self.clients.memory.arriving_bytes.load(Relaxed)
     }
 
     /// The present bounds for clients.
@@ -160,8 +170,8 @@ impl Hub {
         true
     }
 
-    /// Takes a client's input buffer out of the ledger, because it becomes a value. If it counted
-    /// twice, the value could be evicted for itself. The caller may hold shards.
+    /// Takes a client's input buffer out of the ledger, because it becomes a value or a forwarded
+    /// request. If it counted twice, that could be evicted for itself. The caller may hold shards.
     #[cold]
     pub fn hand_over_input(&self, client: &Client, config: &Config) {
         if client.counted_bytes() > READ_BYTES {

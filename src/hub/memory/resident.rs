@@ -3,7 +3,8 @@
 //! jemalloc holds two kinds of unused memory:
 //!
 //! - **Free pages** return to the system within a second, and at once while resident memory is
-//!   above its target. In a full cache, those of large allocations always do.
+//!   above its target. In a full cache, those of large allocations always do, except for
+//!   [long values](allocator::with_reused_pages).
 //! - **Free cells** stay resident while their slab has one allocation. If there are many, a
 //!   [pass](RelocationPass) allocates all values in the sparse size classes anew. jemalloc always
 //!   fills its oldest slab that has room, so the other slabs become empty.

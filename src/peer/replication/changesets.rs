@@ -10,19 +10,15 @@
 //! [`larder_store::transfer::record`]. They name only their keys, so the slot tells the replica
 //! their database.
 //!
-//! The changes of a long changeset are split into several parts. A replica accepts a split at any
-//! byte. It joins the parts of a shard until one ends the atomic batch, and then applies all their
-//! changes.
+//! The changes of a long changeset are split into several parts. Each has whole changes only.
+//! A replica keeps the parts of a shard until one ends the atomic batch, and then applies them all.
 
 use std::iter::from_fn;
-use std::mem::replace;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::rpc::message::{self, SendTime};
 use larder_base::slot::Slot;
-use larder_hub::memory::clients::ArrivingChange;
 use larder_store::compression::DictionaryName;
 use larder_store::transfer::incoming::LostKey;
 
@@ -30,8 +26,6 @@ use larder_store::transfer::incoming::LostKey;
 pub(crate) const PART_HEAD_BYTES: usize = 14;
 /// Length of a change without its records.
 const CHANGE_HEAD_BYTES: usize = 6;
-/// Buffered bytes of a [`PartialBatch`] from which the complete changes among them become a chunk.
-const CHUNK_BYTES: usize = 128 * 1024;
 /// [Bytes](lost_bytes) of the lost keys that a stream reports at a time. Those of all streams fit
 /// into the response to an attachment.
 pub(crate) const MISSING_MAX_BYTES: usize = 48 * 1024;
@@ -55,7 +49,7 @@ pub struct MessageHeader {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acknowledgement {
     pub attachment: u64,
-    /// Number of messages that the replica has applied.
+    /// Number of messages that the replica has applied, or will apply before it serves their slots.
     pub messages: u64,
     /// Keys that the replica has lost, and needs as a whole. They are repeated until the primary
     /// knows them.
@@ -148,49 +142,6 @@ impl<'a> ChangesetPart<'a> {
     }
 }
 
-/// The changes of an atomic batch that arrives in several parts. They are kept in chunks, because
-/// growing one buffer would copy the whole atomic batch.
-#[derive(Debug, Default)]
-pub(crate) struct PartialBatch {
-    /// Each has whole changes only.
-    chunks: Vec<Bytes>,
-    rest: Vec<u8>,
-    bytes: usize,
-    pub(crate) memory: ArrivingChange,
-}
-
-impl PartialBatch {
-    /// Length of all changes.
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Appends the changes of a part.
-    pub(crate) fn push(&mut self, part: &[u8]) {
-        self.bytes += part.len();
-        self.rest.extend_from_slice(part);
-        if self.rest.len() >= CHUNK_BYTES {
-            let whole = changes(&self.rest)
-                .flatten()
-                .map(|(_, records)| CHANGE_HEAD_BYTES + records.len())
-                .sum();
-            if whole > 0 {
-                let behind = self.rest.split_off(whole);
-                self.chunks
-                    .push(replace(&mut self.rest, behind).into_boxed_slice().into());
-            }
-        }
-    }
-
-    /// The changes in chunks. Only the last one can be malformed.
-    pub(crate) fn into_chunks(mut self) -> Vec<Bytes> {
-        if !self.rest.is_empty() {
-            self.chunks.push(self.rest.into());
-        }
-        self.chunks
-    }
-}
-
 /// The parts of a payload. The last item is `None` if the payload is malformed.
 pub fn parts(payload: &[u8]) -> impl Iterator<Item = Option<ChangesetPart<'_>>> {
     split_all(payload, ChangesetPart::split_first)
@@ -240,7 +191,7 @@ fn split_all<'a, T>(
 
 #[cfg(test)]
 mod tests {
-    use super::{CHUNK_BYTES, ChangesetPart, PartialBatch, changes, parts, put_change};
+    use super::{ChangesetPart, changes, parts, put_change};
     use larder_base::slot::Slot;
 
     #[test]
@@ -295,28 +246,5 @@ mod tests {
             [None],
             "a slot beyond the last"
         );
-    }
-
-    #[test]
-    fn an_atomic_batch_is_kept_in_short_chunks_of_whole_changes() {
-        let mut sent = Vec::new();
-        for number in 0..2_000 {
-            let slot = Slot::new(number).expect("a slot");
-            put_change(slot, &vec![number as u8; usize::from(number)], &mut sent);
-        }
-        for part_bytes in [7, 1_000, CHUNK_BYTES + 1] {
-            let mut batch = PartialBatch::default();
-            for part in sent.chunks(part_bytes) {
-                batch.push(part);
-            }
-            assert_eq!(batch.bytes(), sent.len());
-            let chunks = batch.into_chunks();
-            assert!(chunks.concat() == sent);
-            for chunk in chunks {
-                assert!(
-                    chunk.len() < 2 * CHUNK_BYTES && changes(&chunk).all(|change| change.is_some())
-                );
-            }
-        }
     }
 }

@@ -23,7 +23,6 @@ use crate::node::Node;
 use crate::replication::error::TransferError;
 use crate::replication::handover::PAUSE_MAX;
 use crate::replication::journals::differences::Differences;
-use crate::replication::stream::MESSAGE_BYTES;
 use crate::rpc::client::{RpcError, RpcReply};
 use crate::rpc::message::{CopyRequest, RpcRequest, RpcResponse, SendTime};
 use crate::slots::pause::Pause;
@@ -38,6 +37,8 @@ use larder_store::shard_set::ShardSet;
 use larder_store::transfer::export::SlotExport;
 use larder_store::transfer::send_buffer::SendBuffer;
 
+/// Approximate length of a message.
+const MESSAGE_BYTES: usize = 256 * 1024;
 /// Timeout of a message.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit until a stream to the node is open, and no other copy uses the slots.

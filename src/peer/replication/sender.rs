@@ -36,7 +36,7 @@ const GATHER: Duration = Duration::from_millis(3);
 /// shorter than [`RESTING_CHECK`], so that each check of a share at rest sends them.
 const READS_PERIOD: Duration = RESTING_CHECK.saturating_sub(Duration::from_millis(100));
 /// Full messages for each replica in one turn. They keep the worker for about a millisecond.
-const MESSAGES_PER_TURN: usize = 4;
+const MESSAGES_PER_TURN: usize = 16;
 
 /// Replicates the share of a worker, if it has one.
 pub(crate) async fn send_changes(node: Arc<Node>, worker: usize) {

@@ -29,13 +29,8 @@ pub struct Claim<'a> {
     slots: Vec<Slot>,
     /// Revision of the copies at the begin.
     revision: u64,
-}
-
-/// An atomic batch that is applied in several steps. Clients read no copies of its slots until the
-/// value is dropped.
-pub struct BatchInProgress<'a> {
-    ownership: &'a SlotOwnership,
-    slots: Box<SlotSet>,
+    /// Those whose copies clients do not read until its end.
+    hidden: Option<Box<SlotSet>>,
 }
 
 impl SlotOwnership {
@@ -76,6 +71,7 @@ impl SlotOwnership {
             ownership: self,
             slots,
             revision,
+            hidden: None,
         };
         taken.is_none().then_some(claim)
     }
@@ -90,32 +86,49 @@ impl SlotOwnership {
 }
 
 impl Claim<'_> {
-    /// Begins an atomic batch in some of the claimed slots. `None` if this node has stopped: its
-    /// snapshot will have these copies as complete ones, so they must never have half of an atomic
-    /// batch.
-    pub fn begin_batch(&self, slots: Box<SlotSet>) -> Option<BatchInProgress<'_>> {
+    /// Whether it has this slot.
+    pub(crate) fn has(&self, slot: Slot) -> bool {
+        self.slots.binary_search(&slot).is_ok()
+    }
+
+    /// Takes over the slots of a later claim.
+    pub(crate) fn merge(&mut self, mut later: Self) {
+        if !later.slots.is_empty() {
+            self.slots.append(&mut later.slots);
+            self.slots.sort_unstable();
+        }
+    }
+
+    /// Keeps clients from reading the copies of some claimed slots, because these will lack changes
+    /// for a while. Returns false if this node has stopped: its snapshot will have these copies as
+    /// complete ones, so they must never have half of an atomic batch.
+    pub fn hide(&mut self, slots: &[Slot]) -> bool {
+        let hidden = self.hidden.get_or_insert_default();
+        if slots.iter().all(|slot| hidden.contains(*slot)) {
+            return true;
+        }
+
         let ownership = self.ownership;
         let mut state = ownership.state.lock();
         if ownership.hub.cluster.router.is_stopped() {
-            return None;
+            return false;
         }
-        state.copies.in_batch = state.copies.in_batch.union(&slots);
+        **hidden = hidden.union(&slots.iter().copied().collect());
+        state.copies.in_batch = state.copies.in_batch.union(hidden);
         ownership.publish_readable_copies(&state);
-        Some(BatchInProgress { ownership, slots })
-    }
-}
-
-impl Drop for BatchInProgress<'_> {
-    fn drop(&mut self) {
-        let mut state = self.ownership.state.lock();
-        state.copies.in_batch = state.copies.in_batch.without(&self.slots);
-        self.ownership.publish_readable_copies(&state);
+        true
     }
 }
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
         let ownership = self.ownership;
+        if let Some(hidden) = self.hidden.as_ref().filter(|hidden| !hidden.is_empty()) {
+            let mut state = ownership.state.lock();
+            state.copies.in_batch = state.copies.in_batch.without(hidden);
+            ownership.publish_readable_copies(&state);
+        }
+
         for slot in &self.slots {
             ownership.claims.slots.remove(*slot);
         }

@@ -12,7 +12,8 @@ use larder_cluster::slot_set::{SharedSlotSet, SlotSet};
 #[derive(Default)]
 pub(super) struct Copies {
     pub states: CopyStates<LocalCopy>,
-    /// Slots in which an atomic batch was applied in part. Clients do not read them before its end.
+    /// Slots in which an atomic batch was applied in part, or was acknowledged and waits. Clients
+    /// do not read them before its end.
     pub in_batch: SlotSet,
     /// Slots of which this node should be a replica.
     pub planned: SlotSet,

@@ -18,6 +18,7 @@ use larder_command::core::context::WorkerLocal;
 use larder_command::dispatch::prefetch::Access;
 use larder_hub::clients::flag;
 use larder_hub::events::action::Cause;
+use larder_hub::memory::allocator::with_reused_pages;
 use larder_resp::error::{Error, ProtocolError};
 use larder_store::index::prefetch::PrefetchTarget;
 
@@ -323,7 +324,11 @@ impl Connection {
             }
         }
 
-        grow(&mut self.movable.input, step);
+        if missing_bytes > READ_BYTES {
+            with_reused_pages(|| grow(&mut self.movable.input, step));
+        } else {
+            grow(&mut self.movable.input, step);
+        }
         self.guard.client.reserved_bytes.store(0, Ordering::Relaxed);
         self.publish_input_size();
         Ok(())

@@ -237,6 +237,19 @@ pub fn prefetch_entries(targets: &mut [PrefetchTarget], parts: &BatchParts<'_>) 
     }
 }
 
+/// Prefetches the index buckets of keys in one database, and then their probable entries.
+pub(crate) fn prefetch_keys(db: &Db, keys: impl Iterator<Item = KeyHash> + Clone) {
+    for hashed in keys.clone() {
+        db.table.index.prefetch(hashed);
+    }
+    for hashed in keys {
+        let bucket = db.table.index.bucket_view(hashed);
+        if let Some((_, handle)) = bucket.find(hashed.tag(), |_| true) {
+            db.table.prefetch_entry(handle);
+        }
+    }
+}
+
 /// Prefetches what a write changes in the replication log.
 #[inline(always)]
 fn prefetch_log(db: &Db, target: &PrefetchTarget) {

@@ -99,6 +99,8 @@ pub struct Keyspace {
     clock: Arc<SharedClock>,
     /// See [`Keyspace::set_expiry_delay_ms`].
     expiry_delay_ms: AtomicU64,
+    /// The number of [`ExpiryPause`] values.
+    expiry_pauses: AtomicU64,
     pub(super) pinned: PinnedTotal,
     pub(super) compression: Compression,
     /// The simulations of other limits, to which commands report their sampled keys.
@@ -127,6 +129,15 @@ pub struct Keyspace {
 /// Memory is full, and no entry may be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutOfMemory;
+
+/// See [`Keyspace::pause_expiry_of_copies`].
+pub struct ExpiryPause<'a>(&'a Keyspace);
+
+impl Drop for ExpiryPause<'_> {
+    fn drop(&mut self) {
+        self.0.expiry_pauses.fetch_sub(1, Ordering::Relaxed);
+    }
+}
 
 impl Keyspace {
     /// Creates a keyspace, and the thread that drops large values. Expirations are stored relative
@@ -171,6 +182,7 @@ impl Keyspace {
             evicts_any_key: AtomicBool::new(policy.is_allkeys()),
             clock,
             expiry_delay_ms: AtomicU64::new(0),
+            expiry_pauses: AtomicU64::new(0),
             pinned: PinnedTotal::default(),
             compression: Compression::default(),
             curve: Curve::default(),
@@ -397,6 +409,12 @@ impl Keyspace {
         self.expiry_delay_ms.store(delay_ms, Ordering::Relaxed);
     }
 
+    /// Keeps the expired keys and fields of replica slots until the result is dropped.
+    pub fn pause_expiry_of_copies(&self) -> ExpiryPause<'_> {
+        self.expiry_pauses.fetch_add(1, Ordering::Relaxed);
+        ExpiryPause(self)
+    }
+
     /// Suspends active expiry for an import, or resumes it. Eviction continues.
     pub fn set_keeps_expired(&self, on: bool) {
         self.keeps_expired.store(on, Ordering::Relaxed);
@@ -473,7 +491,10 @@ impl Keyspace {
         let is_tight = self.ledger.budget().is_nearly_full();
         for db in guard.dbs_mut() {
             if db.observers.has_replica_slots() {
-                let delay_ms = self.expiry_delay_ms.load(Ordering::Relaxed);
+                let delay_ms = match self.expiry_pauses.load(Ordering::Relaxed) {
+                    0 => self.expiry_delay_ms.load(Ordering::Relaxed),
+                    _ => u64::MAX,
+                };
                 removals |= expire && self.expire_by_role(db, now_ms, delay_ms);
                 removals |= expire
                     && ActiveExpiry::new(db).expire_fields_by_role(

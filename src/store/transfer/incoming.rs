@@ -20,14 +20,14 @@ use crate::compression::{DetachedValue, Dictionary};
 use crate::db::put::NewValue;
 use crate::db::{Db, Found};
 use crate::entry::{AccessStats, Metadata};
+use crate::index::prefetch::prefetch_keys;
 use crate::key::{Key, ShardMap};
 use crate::keyspace::guard::ShardGuard;
-use crate::keyspace::{Keyspace, OutOfMemory};
+use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, OutOfMemory};
 use crate::memory::arena::ArenaFull;
 use crate::shard::ONLY_DB;
-use crate::transfer::record::{
-    BodyKind, EntryMeta, LONG_VALUE_BYTES, PART_BYTES, Record, RecordError,
-};
+use crate::transfer::record::{BodyKind, EntryMeta, LONG_VALUE_BYTES, Record, RecordError};
+use crate::transfer::send_buffer::SLICE_BYTES;
 use crate::transfer::slots::PURGED_PER_STEP;
 use crate::value::rdb::{self, CollectionDelta};
 use crate::value::{Thresholds, Value};
@@ -185,7 +185,7 @@ impl PartialEntry {
         let missing = self.key_bytes - self.key.len() + self.value_bytes - self.value.len();
         self.meta.body != BodyKind::String
             && self.value_bytes >= SLOW_DECODING_BYTES
-            && missing <= PART_BYTES
+            && missing <= SLICE_BYTES
     }
 
     fn is_complete(&self) -> bool {
@@ -289,7 +289,7 @@ impl IncomingSlots {
     }
 
     /// Applies all these records under one hold of a lock. Returns false, and applies none, if they
-    /// need several calls of [`IncomingSlots::apply`].
+    /// need several calls of [`IncomingSlots::apply`], or if their shard stays locked.
     pub fn apply_at_once(
         &mut self,
         keyspace: &Keyspace,
@@ -304,7 +304,7 @@ impl IncomingSlots {
         if batch.encoded_bytes < records.len() {
             return Ok(false);
         }
-        self.apply_batch(keyspace, batch, now_ms).map(|_| true)
+        Ok(self.apply_batch(keyspace, batch, now_ms)? == records.len())
     }
 
     /// Whether the next call of [`IncomingSlots::apply`] may take long: it decodes a large
@@ -749,6 +749,7 @@ impl IncomingSlots {
     }
 
     /// Applies a batch under one hold of its shard's lock, and returns the length of its records.
+    /// That is 0 if a slow command holds the lock.
     fn apply_batch(
         &mut self,
         keyspace: &Keyspace,
@@ -764,8 +765,13 @@ impl IncomingSlots {
             self.make_room(keyspace, shard, batch.wanted_bytes)?;
         }
 
-        let mut guard = keyspace.lock(shard);
+        let Some(mut guard) = keyspace.try_lock_for(shard, BACKGROUND_LOCK_WAIT) else {
+            return Ok(0);
+        };
         let db = guard.db(ONLY_DB);
+        if batch.changes.len() > 1 {
+            prefetch_keys(db, batch.changes.iter().map(|(key, _)| key.hashed));
+        }
         for (key, change) in batch.changes {
             let target = self.hidden_key(db, &key)?;
             let is_applied = match change {

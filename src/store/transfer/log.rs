@@ -24,7 +24,8 @@ use crate::cpu;
 use crate::local_slot::LocalSlot;
 use crate::transfer::changeset::{Changeset, Segment, filtered, put_frame};
 use crate::transfer::dirty_keys::KEY_OVERHEAD_BYTES;
-use crate::transfer::record::{PART_BYTES, Record};
+use crate::transfer::record::Record;
+use crate::transfer::send_buffer::SLICE_BYTES;
 use crate::transfer::send_buffer::{Piece, SendBuffer};
 use larder_base::slot::Slot;
 
@@ -321,7 +322,7 @@ impl ReplicationLog {
                 }
                 // The stored bytes in frames must all have the changeset's dictionary.
                 Piece::Shared(entry, _)
-                    if entry.bytes() <= PART_BYTES
+                    if entry.bytes() <= SLICE_BYTES
                         && !entry.needs_expansion(self.dictionary_name()) =>
                 {
                     put_frame(slot, &mut self.records, |out| {

@@ -1,7 +1,7 @@
 //! The migration's queue of encoded records: small entries as bytes, long values shared with the
 //! store.
 //!
-//! Long values are copied on output, outside all locks, in records of at most [`PART_BYTES`]. That
+//! Long values are copied on output, outside all locks, in records of at most [`SLICE_BYTES`]. That
 //! is also when a compressed value is expanded, if the receiver lacks its dictionary.
 
 use std::collections::VecDeque;
@@ -16,6 +16,10 @@ use crate::entry::Queue;
 use crate::transfer::record::{BodyKind, EntryMeta, PART_BYTES, Record};
 use crate::value::Value;
 use larder_base::slot::Slot;
+
+/// A longer entry leaves in parts of this length. Each buffer on their way then stays in the
+/// processor's cache, and below the size from which a full node returns freed pages at once.
+pub(crate) const SLICE_BYTES: usize = 48 * 1024;
 
 /// Records to send, in order.
 #[derive(Debug, Default)]
@@ -190,7 +194,7 @@ impl SharedEntry {
         let total = self.bytes();
         let value_bytes = total - self.key_bytes;
 
-        if total <= PART_BYTES {
+        if total <= SLICE_BYTES {
             let (key, head) = start.split_at(self.key_bytes);
             meta.begin_entry(attributes, key, value_bytes, out);
             out.extend_from_slice(head);
@@ -199,7 +203,7 @@ impl SharedEntry {
         }
 
         // Only a part that has bytes of both buffers must be joined.
-        let end = total.min(sent + PART_BYTES);
+        let end = total.min(sent + SLICE_BYTES);
         let joined;
         let part = if sent >= start.len() {
             &rest[sent - start.len()..end - start.len()]

@@ -14,6 +14,7 @@ mod health;
 mod large_slots;
 mod leader_pauses;
 mod lifecycle;
+mod long_values;
 mod losses;
 mod mixed_releases;
 mod overview;

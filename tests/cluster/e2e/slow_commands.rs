@@ -2,10 +2,11 @@
 //! simulation has one thread, so it cannot show this.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
 use support::client::Client;
-use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::cluster::{Cluster, DEFAULT_TIMEOUT_MS, SHORT_TIMEOUT};
 
 /// Time between two reads at the healthy node.
 const READ_PERIOD: Duration = Duration::from_millis(20);
@@ -86,6 +87,98 @@ fn a_slow_command_costs_no_lease_while_a_node_joins() {
     });
 }
 
+/// The replica's changes wait for the locked shard, also those that prolong keys in other shards.
+#[test]
+fn a_slow_command_costs_other_nodes_no_replica_and_a_crash_no_lock() {
+    let flags = [
+        "--cluster-node-timeout",
+        "2000",
+        "--enable-debug-command",
+        "yes",
+        "--threads",
+        "2",
+    ];
+    let mut cluster = Cluster::start(3, &flags);
+    cluster.wait_ok();
+    let busy = cluster.leader();
+    let victim = (busy + 1) % 3;
+    let third = (busy + 2) % 3;
+    let mut writer = cluster.connect(victim);
+    let mut locks: Vec<String> = (0..900).map(|number| format!("lock:{number}")).collect();
+    locks.retain(|lock| {
+        !writer
+            .cmd(&["SET", lock, "1", "NX", "EX", "600"])
+            .is_error()
+    });
+
+    let mut sleeper = cluster.connect(busy);
+    let key = own_key(&mut sleeper);
+    sleeper.check("MULTI", "OK");
+    sleeper.check(&format!("GET {key}"), "QUEUED");
+    sleeper.check("DEBUG SLEEP 10", "QUEUED");
+    for lock in &locks {
+        writer.check(&format!("PEXPIRE {lock} 3000"), "1");
+    }
+    sleeper.send_line("EXEC");
+    for round in 0..5 {
+        for lock in &locks {
+            // On a slow machine, the short TTL may be over.
+            if writer.cmd(&["EXPIRE", lock, "600"]).integer() == 0 {
+                writer.check(&format!("SET {lock} 1 NX EX 600"), "OK");
+            }
+            writer.check(&format!("SET {{{lock}}}:{round} 1 NX"), "OK");
+        }
+    }
+    let lacking = cluster.info(third, "cluster_slots_under_replicated");
+    assert_eq!(lacking, "0", "{}", cluster.output());
+
+    cluster.kill(victim);
+    assert!(!sleeper.receive().is_error());
+    cluster.wait_ok();
+    let mut client = cluster.client();
+    for lock in &locks {
+        let found = client.cmd(&["EXISTS", lock, &format!("{{{lock}}}:4")]);
+        assert_eq!(found.integer(), 2, "{lock}\n{}", cluster.output());
+    }
+}
+
+/// Each node stands still for 60 ms of every 100, from a phase of its own on. Two share theirs.
+#[test]
+#[ignore = "nightly"]
+fn nodes_that_all_pause_equally_stay() {
+    const PHASES_MS: [u64; 3] = [0, 0, 50];
+    let cluster = Cluster::start(3, &["--cluster-node-timeout", DEFAULT_TIMEOUT_MS]);
+    cluster.wait_ok();
+
+    let began = Instant::now();
+    let end = began + Duration::from_secs(15);
+    let goes_on = || Instant::now() < end;
+    thread::scope(|scope| {
+        for (number, phase_ms) in PHASES_MS.into_iter().enumerate() {
+            let pid = Pid::from_raw(cluster.pid(number).cast_signed()).expect("a process");
+            scope.spawn(move || {
+                while goes_on() {
+                    let is_paused = (began.elapsed().as_millis() as u64 + phase_ms) % 100 < 60;
+                    let signal = if is_paused {
+                        Signal::STOP
+                    } else {
+                        Signal::CONT
+                    };
+                    kill_process(pid, signal).expect("it runs");
+                    thread::sleep(Duration::from_millis(2));
+                }
+                kill_process(pid, Signal::CONT).expect("it runs");
+            });
+        }
+
+        let mut client = cluster.client();
+        for number in (0..).take_while(|_| goes_on()) {
+            client.try_cmd(&["INCR", &format!("key:{number}")]);
+        }
+    });
+    assert!(!cluster.output().contains("aside"), "{}", cluster.output());
+}
+
 /// A changeset cannot be sent while a command holds its shard, which is no fault of the replica. In
 /// most rounds, one still waits behind the large value when the command begins.
 #[test]
@@ -127,8 +220,8 @@ fn a_slow_command_costs_its_node_no_replica() {
 #[test]
 #[ignore = "nightly"]
 fn recurring_slow_commands_keep_no_stalled_replica() {
-    let flags = [SHORT_TIMEOUT, &["--enable-debug-command", "yes"]].concat();
-    let cluster = Cluster::start(2, &flags);
+    let flags = ["--enable-debug-command", "yes", "--maxmemory", "64mb"];
+    let cluster = Cluster::start(2, &[SHORT_TIMEOUT, &flags].concat());
     cluster.wait_ok();
     let mut writer = cluster.connect(0);
     let key = own_key(&mut writer);
@@ -141,11 +234,13 @@ fn recurring_slow_commands_keep_no_stalled_replica() {
     };
 
     let mut at_replica = cluster.connect(1);
-    // This outlasts the test, so only the removal of the replica can release the overwrite.
+    // This outlasts the test, so only the removal of the replica can release the overwrites.
     begin_sleep(&mut at_replica, "3600");
     thread::sleep(10 * READ_PERIOD);
-    writer.send_line(&format!("SET {key} new"));
-    let overwrite = thread::spawn(move || writer.try_receive());
+    // The replica queues less than these bytes.
+    let value = "x".repeat(1 << 20);
+    let overwrite =
+        thread::spawn(move || (0..32).all(|_| !writer.cmd(&["SET", &key, &value]).is_error()));
 
     let mut at_primary = cluster.connect(0);
     while !overwrite.is_finished() {
@@ -153,6 +248,6 @@ fn recurring_slow_commands_keep_no_stalled_replica() {
         at_primary.receive();
         thread::sleep(READ_PERIOD);
     }
-    let reply = overwrite.join().expect("the client does not panic");
-    assert!(reply.is_ok_and(|reply| !reply.is_error()));
+    assert!(overwrite.join().expect("the client does not panic"));
+    assert_ne!(cluster.info(0, "cluster_slots_under_replicated"), "0");
 }

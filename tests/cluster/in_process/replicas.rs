@@ -768,11 +768,11 @@ fn a_node_stops_after_its_last_claim() {
     copied.copy();
     copied.set_in_sync();
     let ownership = Arc::clone(&copied.ownership);
-    let claim = copied.claim(&ownership);
+    let mut claim = copied.claim(&ownership);
     copied.ownership.stop();
     let slots = SlotSet::from_iter([copied.slot]);
     assert!(
-        claim.begin_batch(Box::new(slots.clone())).is_none(),
+        !claim.hide(&[copied.slot]),
         "it would leave half of a batch if it failed"
     );
     run(async {

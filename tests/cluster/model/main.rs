@@ -231,6 +231,7 @@ const PAIR: Replicas = Replicas {
     writes: 2,
     crashes: 0,
     deaths: 1,
+    has_slow_commands: false,
 };
 
 /// A primary and two replicas in sync.
@@ -266,6 +267,25 @@ fn replicas_keep_acknowledged_writes_with_all_rules() {
             },
         );
     }
+}
+
+#[test]
+fn a_replica_may_acknowledge_the_writes_that_it_queues() {
+    let slow = Replicas {
+        has_slow_commands: true,
+        ..PAIR
+    };
+    holds_within("a queue and a crash", Replicas { crashes: 1, ..slow }, None);
+    holds(
+        "two queues",
+        Replicas {
+            has_slow_commands: true,
+            ..TRIO
+        },
+    );
+
+    let without = Some(replicas::Rule::DrainBeforeServing);
+    breaks("DrainBeforeServing", Replicas { without, ..slow });
 }
 
 #[test]

@@ -11,6 +11,7 @@
 //! - A primary executes a write only after the reply to the last one.
 
 use std::collections::BTreeSet;
+use std::mem::take;
 
 use stateright::{Model, Property};
 
@@ -50,6 +51,9 @@ pub enum Rule {
     /// A node that has missed the table with a hand-over still keeps its copy if a later table says
     /// so.
     TrustTheTable,
+    /// A new owner applies the writes that it has acknowledged and queued before it serves the
+    /// slot.
+    DrainBeforeServing,
 }
 
 pub struct Replicas {
@@ -65,6 +69,9 @@ pub struct Replicas {
     pub crashes: u8,
     /// Largest number of live nodes that are declared dead.
     pub deaths: u8,
+    /// Slow commands lock the shards of the replicas, which acknowledge a write before they apply
+    /// it.
+    pub has_slow_commands: bool,
 }
 
 /// One version of the slot table. Its version is its position in the log, from 1 on.
@@ -101,6 +108,8 @@ struct Node {
     /// The epoch of which the node has a complete copy; 0 for none.
     follows: u8,
     value: u8,
+    /// The last write that the node has acknowledged, and not applied; 0 for none.
+    queued: u8,
     /// Bits of the replicas for which replies wait: the in-sync members, and those that will be.
     waits_for: u8,
     /// The last write that each replica has confirmed.
@@ -163,6 +172,8 @@ pub enum Action {
     Hold(usize),
     Resume(usize),
     Receive(usize, Message),
+    /// A slow command ends, and the node applies its queue.
+    Drain(usize),
     /// The leader accepts or refuses a proposal.
     Decide(Message),
     /// A proposal changes nothing but the version of the decision, to end a pause.
@@ -204,12 +215,15 @@ impl State {
     fn acknowledge(&mut self, node: usize) {
         self.acknowledged = self
             .acknowledged
-            .max(std::mem::take(&mut self.nodes[node].unanswered));
+            .max(take(&mut self.nodes[node].unanswered));
     }
 
     fn serves(&self, node: usize) -> bool {
         let this = &self.nodes[node];
-        this.is_leased && this.pause == Pause::None && self.owned(node).is_some()
+        this.is_leased
+            && this.pause == Pause::None
+            && this.queued == 0
+            && self.owned(node).is_some()
     }
 }
 
@@ -313,8 +327,8 @@ impl Replicas {
         let is_primary = state
             .known(to)
             .is_some_and(|table| table.epoch == epoch && table.owner != to);
-        let is_next =
-            (this.follows == epoch && value > this.value) || (this.follows != epoch && is_first);
+        let is_next = (this.follows == epoch && value > this.value.max(this.queued))
+            || (this.follows != epoch && is_first && this.queued == 0);
         this.incarnation == incarnation
             && (is_primary || !is_fenced && this.epoch == 0)
             && (is_next || !is_fenced && value != this.value)
@@ -416,7 +430,7 @@ impl Replicas {
                 state.wire.insert(Message::Applied {
                     by: node,
                     epoch: table.epoch,
-                    value: this.value,
+                    value: this.value.max(this.queued),
                 });
             }
 
@@ -431,6 +445,9 @@ impl Replicas {
         if this.epoch != table.epoch {
             if !is_continued {
                 this.value = 0;
+            }
+            if !is_continued || !self.keeps(Rule::DrainBeforeServing) {
+                this.queued = 0;
             }
             this.epoch = table.epoch;
             this.unanswered = 0;
@@ -511,12 +528,22 @@ impl Replicas {
         state.wire.insert(proposal);
     }
 
-    fn receive(state: &mut State, node: usize, message: Message) {
+    fn receive(&self, state: &mut State, node: usize, message: Message) {
         let this = &mut state.nodes[node];
         match message {
-            Message::Content { epoch, value, .. } => {
+            Message::Content {
+                epoch,
+                value,
+                is_first,
+                ..
+            } => {
                 this.follows = epoch;
-                this.value = value;
+                if self.has_slow_commands && !is_first {
+                    this.queued = value;
+                } else {
+                    this.value = value;
+                    this.queued = 0;
+                }
                 state.wire.insert(Message::Applied {
                     by: node,
                     epoch,
@@ -589,6 +616,7 @@ impl Model for Replicas {
             epoch: u8::from(number == 0),
             follows: u8::from(has(in_sync, number)),
             value: 0,
+            queued: 0,
             waits_for: if number == 0 { in_sync } else { 0 },
             applied: [Some(0); NODES_MAX],
             unanswered: 0,
@@ -614,6 +642,9 @@ impl Model for Replicas {
             }
             if let Some(table) = state.owned(node) {
                 self.primary_actions(state, node, table, actions);
+            }
+            if state.nodes[node].queued != 0 {
+                actions.push(Action::Drain(node));
             }
             if state.crashes < self.crashes {
                 actions.push(Action::Crash(node));
@@ -649,7 +680,8 @@ impl Model for Replicas {
             Action::Propose(node, proposal) => self.propose(&mut state, node, proposal),
             Action::Hold(node) => state.nodes[node].pause = Pause::Paused,
             Action::Resume(node) => state.nodes[node].pause = Pause::None,
-            Action::Receive(node, message) => Self::receive(&mut state, node, message),
+            Action::Receive(node, message) => self.receive(&mut state, node, message),
+            Action::Drain(node) => state.nodes[node].value = take(&mut state.nodes[node].queued),
             Action::Decide(proposal) => {
                 state.wire.remove(&proposal);
                 state.log.extend(self.decide(last, proposal));
@@ -672,6 +704,7 @@ impl Model for Replicas {
                     epoch: 0,
                     follows: 0,
                     value: 0,
+                    queued: 0,
                     waits_for: 0,
                     applied: [Some(0); NODES_MAX],
                     unanswered: 0,
@@ -711,7 +744,7 @@ impl Model for Replicas {
                     let is_ahead = |replica: &Node, primary: &Node| {
                         primary.epoch != 0
                             && replica.follows == primary.epoch
-                            && replica.value > primary.value
+                            && replica.value.max(replica.queued) > primary.value.max(primary.queued)
                     };
                     !state
                         .nodes

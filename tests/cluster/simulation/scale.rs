@@ -136,7 +136,9 @@ pub fn a_crash_among_30_nodes_makes_few_tables(seed: u64) {
     println!(
         "a crash among {count} nodes: {versions} tables, {megabytes:.1} MB; served after {failover_ms} ms, replicated after {replicated_ms} ms"
     );
-    assert!(count > 30 || versions <= 20 && megabytes <= 10.0);
+    // The two partners of the dead node hand its slots over to each other member in turn.
+    assert!(versions <= count as u64 + 10);
+    assert!(count > 30 || megabytes <= 10.0);
 }
 
 pub fn a_large_cluster_survives_its_leader_a_zone_and_a_rollout(seed: u64) {

@@ -1,10 +1,14 @@
-//! Applies the atomic batches of a message, in order.
+//! The atomic batches that a stream has accepted, until they are applied in their order.
 //!
 //! A short one takes one hold of a shard's lock. A long one takes several steps, and clients read
 //! no copies of its slots in that time.
+//!
+//! If a slow command has locked a shard, the batches wait here, and are acknowledged all the same.
+//! Until all are applied, their slots are neither read, taken over nor purged, and no copy expires.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 
@@ -12,13 +16,16 @@ use crate::replication::changesets;
 use crate::slots::claim::Claim;
 use crate::slots::copies::CopiesOf;
 use crate::slots::ownership::SlotOwnership;
-use crate::task_yield::{run_blocking, wait_for_shards, yield_to_others};
+use crate::task_yield::{LOCK_WAIT, run_blocking, yield_to_others};
+use larder_base::limits::READ_BYTES;
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
+use larder_hub::memory::allocator::with_reused_pages;
 use larder_hub::memory::clients::ArrivingChange;
 use larder_store::compression::Dictionary;
+use larder_store::keyspace::ExpiryPause;
 use larder_store::transfer::incoming::{ApplyError, IncomingSlots, LostKey, RECORDS_PER_STEP};
 use larder_store::transfer::record::Record;
 
@@ -32,150 +39,266 @@ pub(super) struct AtomicBatch {
     /// The shard of the primary, and the number of the atomic batch's last changeset there.
     pub shard: u8,
     pub changeset: u64,
-    /// Each has whole changes only.
-    pub chunks: Vec<Bytes>,
-    /// Counts those of a long batch until it is applied.
-    pub _memory: ArrivingChange,
+    pub slots: BatchSlots,
+    /// Each has whole changes only, and is freed once it is applied.
+    pub chunks: VecDeque<Bytes>,
+    /// Counts those of a long batch, and of one that waits.
+    pub memory: ArrivingChange,
+    pub dictionary: Option<Arc<Dictionary>>,
     /// The wall clocks of the primary and of this node at the last message of the atomic batch.
     pub primary_ms: u64,
     pub received_ms: u64,
 }
 
-/// Why an atomic batch was not applied.
+/// Why atomic batches were not applied.
 pub(super) enum BatchError {
-    Undecodable,
     /// This node has no complete copy of some of these slots, or may not change it now.
     Unclaimed(Vec<Slot>),
-    /// The copies of the atomic batch's slots have ended.
+    /// The copies of their slots have ended.
     Apply(ApplyError),
 }
 
-/// Applies the atomic batches of one message.
-pub(super) struct Applier<'a> {
-    pub hub: &'a Arc<Hub>,
-    pub ownership: &'a SlotOwnership,
-    pub primary: NodeId,
-    /// See [`SlotOwnership::claim`].
-    pub copies: &'a mut CopiesOf,
-    pub dictionary: Option<&'a Arc<Dictionary>>,
-    pub pace: &'a mut Pace,
-    /// For each shard of the primary, the last applied changeset.
-    pub applied: &'a mut BTreeMap<u8, u64>,
-    /// Keys that the primary must send as a whole.
-    pub lost_keys: Vec<LostKey>,
+/// How far a call of [`BatchQueue::apply`] has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Progress {
+    Done,
+    ShardLocked,
 }
 
-impl Applier<'_> {
-    /// Applies atomic batches until one fails. Applies none if one has changes of foreign slots.
-    pub(super) async fn apply(&mut self, batches: Vec<AtomicBatch>) -> Result<(), BatchError> {
-        let slots_by_batch: Option<Vec<Vec<Slot>>> = batches.iter().map(slots_of).collect();
-        let slots_by_batch = slots_by_batch.ok_or(BatchError::Undecodable)?;
+/// What a stream keeps of the batches that it has applied.
+#[derive(Default)]
+pub(super) struct Applied {
+    /// For each shard of the primary, the last applied changeset.
+    pub changesets: BTreeMap<u8, u64>,
+    /// Keys that the primary must send as a whole.
+    pub lost_keys: Vec<LostKey>,
+    /// The work since the other tasks of the thread have last run.
+    turn_bytes: usize,
+}
 
-        // The claim keeps this node from taking the slots over in the middle of an atomic batch. It
-        // also checks the sender (R5), because `complete` has only slots that this node's table
-        // assigns to that primary.
-        let is_complete = |copies: &CopiesOf, slots: &[Slot]| {
-            slots.iter().all(|slot| copies.complete.contains(*slot))
-        };
-        let all_slots = slots_by_batch.concat();
+/// See the module.
+pub(super) struct BatchQueue<'a> {
+    hub: &'a Arc<Hub>,
+    ownership: &'a SlotOwnership,
+    batches: VecDeque<AtomicBatch>,
+    /// Present once the first batch has begun.
+    incoming: Option<IncomingSlots>,
+    /// The rest of its present chunk.
+    records: Bytes,
+    /// It keeps this node from taking the slots over before their batches are applied.
+    claim: Option<Claim<'a>>,
+    /// The number of batches, from the first on, that may be acknowledged before they are applied.
+    committed: usize,
+    expiry_pause: Option<ExpiryPause<'a>>,
+    /// The last call has found a shard locked.
+    is_waiting: bool,
+}
+
+impl<'a> BatchQueue<'a> {
+    pub(super) fn new(hub: &'a Arc<Hub>, ownership: &'a SlotOwnership) -> Self {
+        Self {
+            hub,
+            ownership,
+            batches: VecDeque::new(),
+            incoming: None,
+            records: Bytes::new(),
+            claim: None,
+            committed: 0,
+            expiry_pause: None,
+            is_waiting: false,
+        }
+    }
+
+    /// Accepts the batches of one message, or none if one has changes of foreign slots. For
+    /// `copies`, see [`SlotOwnership::claim`].
+    pub(super) fn push(
+        &mut self,
+        primary: NodeId,
+        copies: &mut CopiesOf,
+        batches: Vec<AtomicBatch>,
+    ) -> Result<(), BatchError> {
+        let slots = || batches.iter().flat_map(|batch| &batch.slots.all).copied();
+        let is_new = |slot: &Slot| !self.claim.as_ref().is_some_and(|claim| claim.has(*slot));
+        let new_slots = slots().filter(is_new).collect();
+
+        // This also checks the sender (R5), because `complete` has only slots that this node's
+        // table assigns to that primary.
+        let is_complete =
+            |copies: &CopiesOf, _: &[Slot]| slots().all(|slot| copies.complete.contains(slot));
         let claim = self
             .ownership
-            .claim(self.primary, self.copies, all_slots, is_complete);
-        let claim = claim.ok_or_else(|| BatchError::Unclaimed(slots_by_batch.concat()))?;
+            .claim(primary, copies, new_slots, is_complete);
+        let claim = claim.ok_or_else(|| BatchError::Unclaimed(slots().collect()))?;
 
-        for (batch, slots) in batches.into_iter().zip(slots_by_batch) {
-            let AtomicBatch {
-                shard, changeset, ..
-            } = batch;
-            let lost_keys = self.apply_batch(&claim, batch, &slots).await;
-            // A part of the atomic batch may be applied, so these copies must never be served.
-            if matches!(lost_keys, Err(BatchError::Apply(_))) {
-                self.ownership.discard_copies(&SlotSet::from_iter(slots));
-            }
-            self.lost_keys.extend(lost_keys?);
-            self.applied.insert(shard, changeset);
+        match &mut self.claim {
+            Some(earlier) => earlier.merge(claim),
+            None => self.claim = Some(claim),
         }
+        self.batches.extend(batches);
         Ok(())
     }
 
-    /// Applies an atomic batch with changes of these slots, and returns its lost keys. Each chunk
-    /// is freed once it is applied.
-    async fn apply_batch(
-        &mut self,
-        claim: &Claim<'_>,
-        batch: AtomicBatch,
-        slots: &[Slot],
-    ) -> Result<Vec<LostKey>, BatchError> {
+    /// Lets all batches be acknowledged before they are applied. Returns false if this node has
+    /// stopped, so that they may never be.
+    pub(super) fn commit(&mut self) -> bool {
+        if !(self.committed..self.batches.len()).all(|at| self.hide(at)) {
+            return false;
+        }
+        // A batch may prolong the TTL of any key.
         let keyspace = &self.hub.keyspace;
-        let mut incoming = IncomingSlots::of_hidden(slots.iter().copied());
-        incoming.set_clock_offset(batch.primary_ms, batch.received_ms);
-        incoming.dictionary = self.dictionary.cloned();
+        self.expiry_pause
+            .get_or_insert_with(|| keyspace.pause_expiry_of_copies());
 
-        let shards = keyspace.shard_map().shards_of(slots.iter().copied());
-        wait_for_shards(keyspace, shards).await;
+        for batch in self.batches.range_mut(self.committed..) {
+            let chunks_bytes: usize = batch.chunks.iter().map(Bytes::len).sum();
+            let bytes =
+                size_of::<AtomicBatch>() + 2 * size_of_val(&*batch.slots.all) + chunks_bytes;
+            batch
+                .memory
+                .add(self.hub, bytes.saturating_sub(batch.memory.bytes()));
+        }
+        self.committed = self.batches.len();
+        true
+    }
 
-        let is_split = batch.chunks.len() > 1;
-        let mut chunks = batch.chunks.into_iter();
-        let mut in_steps = None;
-        while let Some(chunk) = chunks.next() {
-            let mut records = Vec::with_capacity(chunk.len());
-            let mut changes = 0;
-            for (_, change) in changesets::changes(&chunk).flatten() {
-                records.extend_from_slice(change);
-                changes += 1;
-            }
-            self.hub
-                .process
-                .resident
-                .count_incoming(keyspace, records.len());
+    /// Keeps clients from reading the copies that a batch changes. Returns false if this node has
+    /// stopped.
+    fn hide(&mut self, at: usize) -> bool {
+        let changed = &self.batches[at].slots.changed;
+        self.claim.as_mut().is_some_and(|claim| claim.hide(changed))
+    }
 
-            let is_short = !is_split && changes <= RECORDS_PER_STEP;
-            let now_ms = self.hub.clock.wall_ms();
-            if is_short
-                && incoming
-                    .apply_at_once(keyspace, &records, now_ms)
-                    .map_err(BatchError::Apply)?
-            {
-                self.pace.count(records.len()).await;
-                break;
-            }
+    /// Applies batches until none is left, or a shard is locked. After an error, none is left.
+    pub(super) async fn apply(&mut self, applied: &mut Applied) -> Result<Progress, BatchError> {
+        // Other streams share this thread, so it does not wait for a lock again and again.
+        if self.is_waiting && self.is_locked(Duration::ZERO) {
+            return Ok(Progress::ShardLocked);
+        }
+        self.is_waiting = false;
 
-            if in_steps.is_none() {
-                // Clients that read from this replica must not see a part of the atomic batch.
-                let changed = changed_slots([&chunk].into_iter().chain(chunks.as_slice()));
-                let begun = claim.begin_batch(changed);
-                in_steps = Some(begun.ok_or_else(|| BatchError::Unclaimed(slots.to_vec()))?);
-            }
-
-            let mut records = Bytes::from(records);
-            while !records.is_empty() {
-                let done = self
-                    .apply_step(&mut incoming, &records)
-                    .await
-                    .map_err(BatchError::Apply)?;
-                records.advance(done.min(records.len()));
-                if self.pace.count(done.max(STEP_BYTES_MIN)).await {
-                    wait_for_shards(keyspace, shards).await;
+        while !self.batches.is_empty() {
+            match self.apply_first(applied).await {
+                Ok(Progress::Done) => self.pop(applied),
+                Ok(Progress::ShardLocked) => {
+                    self.is_waiting = true;
+                    return Ok(Progress::ShardLocked);
+                }
+                Err(error @ BatchError::Unclaimed(_)) => return Err(error),
+                Err(error @ BatchError::Apply(_)) => {
+                    // A part of this batch may be applied, and the later ones may be acknowledged.
+                    // So these copies must never be served, and need none of the batches again.
+                    let slots = self.batches.iter().flat_map(|batch| &batch.slots.all);
+                    self.ownership
+                        .discard_copies(&SlotSet::from_iter(slots.copied()));
+                    self.incoming = None;
+                    while !self.batches.is_empty() {
+                        self.pop(applied);
+                    }
+                    return Err(error);
                 }
             }
         }
+        Ok(Progress::Done)
+    }
 
-        Ok(incoming.take_lost_keys())
+    fn pop(&mut self, applied: &mut Applied) {
+        if let Some(batch) = self.batches.pop_front() {
+            applied.changesets.insert(batch.shard, batch.changeset);
+        }
+        if let Some(mut incoming) = self.incoming.take() {
+            applied.lost_keys.extend(incoming.take_lost_keys());
+        }
+        self.committed = self.committed.saturating_sub(1);
+    }
+
+    /// Whether a shard of the first batch stays locked for this time.
+    fn is_locked(&self, wait: Duration) -> bool {
+        let keyspace = &self.hub.keyspace;
+        let slots = self.batches[0].slots.all.iter().copied();
+        let mut shards = keyspace.shard_map().shards_of(slots).into_iter();
+        shards.any(|shard| keyspace.try_lock_for(shard, wait).is_none())
+    }
+
+    /// Begins or continues the first batch.
+    async fn apply_first(&mut self, applied: &mut Applied) -> Result<Progress, BatchError> {
+        if self.incoming.is_none()
+            && let Some(bytes) = self.begin_first().map_err(BatchError::Apply)?
+        {
+            applied.count(bytes).await;
+            return Ok(Progress::Done);
+        }
+
+        while !self.records.is_empty() || self.take_chunk().is_some() {
+            if self.is_locked(LOCK_WAIT) {
+                return Ok(Progress::ShardLocked);
+            }
+            // Clients that read from this replica must not see a part of the atomic batch.
+            if !self.hide(0) {
+                return Err(BatchError::Unclaimed(self.batches[0].slots.all.clone()));
+            }
+
+            let done = self.apply_step().await.map_err(BatchError::Apply)?;
+            self.records.advance(done.min(self.records.len()));
+            applied.count(done.max(STEP_BYTES_MIN)).await;
+        }
+        Ok(Progress::Done)
+    }
+
+    /// Returns the length of the first batch if it was applied at once.
+    fn begin_first(&mut self) -> Result<Option<usize>, ApplyError> {
+        let changes = self.take_chunk().unwrap_or(0);
+        let batch = &mut self.batches[0];
+        let incoming = self
+            .incoming
+            .insert(IncomingSlots::of_hidden(batch.slots.all.iter().copied()));
+        incoming.set_clock_offset(batch.primary_ms, batch.received_ms);
+        incoming.dictionary = batch.dictionary.take();
+
+        let is_short = batch.chunks.is_empty() && changes <= RECORDS_PER_STEP;
+        let now_ms = self.hub.clock.wall_ms();
+        let is_applied =
+            is_short && incoming.apply_at_once(&self.hub.keyspace, &self.records, now_ms)?;
+        Ok(is_applied.then(|| std::mem::take(&mut self.records).len()))
+    }
+
+    /// Continues with the next chunk of the first batch, and returns the number of its changes.
+    fn take_chunk(&mut self) -> Option<usize> {
+        let chunk = self.batches[0].chunks.pop_front()?;
+        let changes = Vec::from_iter(changesets::changes(&chunk).flatten().map(|(_, it)| it));
+        self.records = match changes[..] {
+            [only] => chunk.slice_ref(only),
+            _ => changes.concat().into(),
+        };
+
+        let resident = &self.hub.process.resident;
+        resident.count_incoming(&self.hub.keyspace, self.records.len());
+        Some(changes.len())
     }
 
     /// Applies the first records, and returns their length. A long step runs on another thread.
-    async fn apply_step(
-        &self,
-        incoming: &mut IncomingSlots,
-        records: &Bytes,
-    ) -> Result<usize, ApplyError> {
+    async fn apply_step(&mut self) -> Result<usize, ApplyError> {
         let now_ms = self.hub.clock.wall_ms();
-        if !incoming.is_long_step(records) {
-            return incoming.apply(&self.hub.keyspace, records, now_ms);
+        let incoming = self.incoming.get_or_insert_default();
+        if self.records.is_empty() {
+            return Ok(0);
         }
+        if let Ok((Record::FirstPart { value_bytes, .. }, _)) = Record::decode(&self.records)
+            && value_bytes > READ_BYTES
+        {
+            let keyspace = &self.hub.keyspace;
+            self.hub
+                .process
+                .resident
+                .count_incoming(keyspace, value_bytes);
+            return with_reused_pages(|| incoming.apply(keyspace, &self.records, now_ms));
+        }
+        if !incoming.is_long_step(&self.records) {
+            return incoming.apply(&self.hub.keyspace, &self.records, now_ms);
+        }
+
         let hub = Arc::clone(self.hub);
         let mut moved = std::mem::take(incoming);
-        let records = records.clone();
+        let records = self.records.clone();
         let (result, returned) =
             run_blocking(move || (moved.apply(&hub.keyspace, &records, now_ms), moved)).await;
         *incoming = returned;
@@ -183,42 +306,44 @@ impl Applier<'_> {
     }
 }
 
-/// The slots in which these chunks change keys.
-fn changed_slots<'a>(chunks: impl Iterator<Item = &'a Bytes>) -> Box<SlotSet> {
-    let changes = chunks.flat_map(|chunk| changesets::changes(chunk).flatten());
-    let changed = changes.filter(|(_, record)| Record::changes_keys(record));
-    Box::new(changed.map(|(slot, _)| slot).collect())
-}
-
-/// The slots for which an atomic batch has records, in ascending order; `None` if it is malformed.
-fn slots_of(batch: &AtomicBatch) -> Option<Vec<Slot>> {
-    let mut slots = Vec::new();
-    for chunk in &batch.chunks {
-        for change in changesets::changes(chunk) {
-            slots.push(change?.0);
-        }
-        // A long batch has many more records than there are slots.
-        slots.sort_unstable();
-        slots.dedup();
-    }
-    Some(slots)
-}
-
-/// The work of a stream since the other tasks of its thread have last run.
+/// The slots of an atomic batch, in ascending order.
 #[derive(Default)]
-pub(super) struct Pace {
-    bytes: usize,
+pub(super) struct BatchSlots {
+    /// Those for which it has records.
+    all: Vec<Slot>,
+    /// Those in which it changes keys. Others have only checkpoints and reads.
+    changed: Vec<Slot>,
 }
 
-impl Pace {
-    /// Counts applied bytes, and yields after each turn. Returns whether it has yielded.
-    async fn count(&mut self, bytes: usize) -> bool {
-        self.bytes += bytes;
-        let ends_turn = self.bytes >= BYTES_PER_TURN;
-        if ends_turn {
-            self.bytes = 0;
+impl BatchSlots {
+    /// `None` if the chunks are malformed.
+    pub(super) fn of(chunks: &VecDeque<Bytes>) -> Option<Self> {
+        let mut slots = Self::default();
+        for chunk in chunks {
+            for change in changesets::changes(chunk) {
+                let (slot, record) = change?;
+                slots.all.push(slot);
+                if Record::changes_keys(record) {
+                    slots.changed.push(slot);
+                }
+            }
+            // A long batch has many more records than there are slots.
+            for slots in [&mut slots.all, &mut slots.changed] {
+                slots.sort_unstable();
+                slots.dedup();
+            }
+        }
+        Some(slots)
+    }
+}
+
+impl Applied {
+    /// Counts applied bytes, and yields after each turn.
+    async fn count(&mut self, bytes: usize) {
+        self.turn_bytes += bytes;
+        if self.turn_bytes >= BYTES_PER_TURN {
+            self.turn_bytes = 0;
             yield_to_others().await;
         }
-        ends_turn
     }
 }

@@ -10,26 +10,30 @@
 //! transaction. An atomic batch that fails halfway ends the copies of its slots. The primary copies
 //! them again.
 //!
-//! The next message is read only after the last one is applied. So only the socket buffers them.
+//! The next message is read only after the last one is applied, so only the socket buffers them.
+//! But while a slow command has locked a shard, messages are read and acknowledged, and
+//! [wait](super::atomic_batches). So that command holds up no other node either. Bound: the waiting
+//! changes of all streams take at most the margin of the memory, and `WAITING_MAX_BYTES`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::atomic_batches::{Applier, AtomicBatch, BatchError, Pace};
+use super::atomic_batches::{Applied, AtomicBatch, BatchError, BatchQueue, BatchSlots, Progress};
 use super::{Primary, ReplicaReceiver};
 use crate::replication::changesets::{
-    self, Acknowledgement, ChangesetPart, MISSING_MAX_BYTES, MessageHeader, PartialBatch,
-    lost_bytes,
+    self, Acknowledgement, ChangesetPart, MISSING_MAX_BYTES, MessageHeader, lost_bytes,
 };
 use crate::replication::primary_clock::PrimaryClock;
 use crate::rpc::message;
 use crate::slots::copies::CopiesOf;
+use crate::task_yield::LOCK_WAIT;
 use crate::transport::noise::DisconnectReason;
 use crate::transport::peer_error::PeerError;
 use crate::transport::stream_link::StreamLink;
@@ -43,6 +47,8 @@ use larder_store::transfer::incoming::{ApplyError, LostKey};
 
 /// Longest atomic batch: a value of the largest size, and the changes around it.
 const ATOMIC_BATCH_MAX_BYTES: usize = 1 << 30;
+/// The most bytes of changes that wait for locked shards, however large the node is.
+const WAITING_MAX_BYTES: usize = 256 << 20;
 /// Time between two requests for free memory.
 const PRESSURE_PERIOD: Duration = Duration::from_millis(50);
 
@@ -51,7 +57,7 @@ const PRESSURE_PERIOD: Duration = Duration::from_millis(50);
 pub(super) struct IncomingStream {
     attachment: u64,
     is_refused: bool,
-    /// Number of applied messages since the attachment.
+    /// Number of accepted messages since the attachment.
     messages: u64,
     clock: PrimaryClock,
     /// Revision of the copies at which this node last had all that it has promised.
@@ -59,15 +65,20 @@ pub(super) struct IncomingStream {
     /// The copies at the last claim.
     copies: CopiesOf,
     dictionaries: StreamDictionaries,
-    /// For each shard of the primary, the last applied changeset.
-    applied: BTreeMap<u8, u64>,
+    applied: Applied,
     /// Changes of atomic batches that are incomplete, by shard.
     batches: BTreeMap<u8, PartialBatch>,
     /// Lost keys of which the primary may not know yet.
     missing: Vec<LostKey>,
     /// Number of the first of these keys within the stream, from 0.
     first_missing: u64,
-    pace: Pace,
+}
+
+/// The changes of an atomic batch that arrives in several parts.
+#[derive(Default)]
+struct PartialBatch {
+    chunks: VecDeque<Bytes>,
+    memory: ArrivingChange,
 }
 
 /// The dictionaries in which a stream may have values. This node keeps each from its first
@@ -114,12 +125,35 @@ impl IncomingStream {
 
     /// For each shard of the primary, the last applied changeset.
     pub(super) fn applied(&self) -> impl Iterator<Item = (u8, u64)> {
-        self.applied.iter().map(|(shard, number)| (*shard, *number))
+        let changesets = self.applied.changesets.iter();
+        changesets.map(|(shard, number)| (*shard, *number))
     }
 
     /// Lost keys of which the primary may not know yet.
     pub(super) fn missing(&self) -> &[LostKey] {
         &self.missing
+    }
+
+    /// Checks that a message continues the stream, and takes what its header says.
+    fn follow(&mut self, header: MessageHeader) -> Result<(), Refusal> {
+        // Later changes must not be applied without the earlier ones (R5).
+        if header.sequence != self.messages {
+            return Err(Some(PeerError::MissingChangesets));
+        }
+
+        // The first parts of an atomic batch would be expanded with the wrong dictionary.
+        let is_kept = header.dictionary == name_of(&self.dictionaries.used);
+        if !is_kept && !self.batches.is_empty() || !self.dictionaries.follow(header.dictionary) {
+            return Err(Some(PeerError::Undecodable));
+        }
+
+        // An acknowledgement may be lost with its link, so lost keys are repeated until the primary
+        // confirms that it knows them.
+        let known = header.known_missing.saturating_sub(self.first_missing) as usize;
+        let known = known.min(self.missing.len());
+        self.missing.drain(..known);
+        self.first_missing += known as u64;
+        Ok(())
     }
 
     /// Begins anew after the applied changesets. The primary sends an incomplete atomic batch again
@@ -135,12 +169,16 @@ impl IncomingStream {
 }
 
 impl ReplicaReceiver {
-    /// Serves the stream of one of a primary's senders until its link ends.
+    /// Serves the stream of one of a primary's senders until its link ends, or the sender of
+    /// `dismissal` is dropped.
+    ///
+    /// The future must not be cancelled, because it may have acknowledged changes that wait.
     pub(crate) async fn serve_stream(
         &self,
         from: NodeProcess,
         sender: usize,
         mut link: StreamLink,
+        mut dismissal: oneshot::Receiver<Infallible>,
     ) -> Result<Infallible, DisconnectReason> {
         let primary = self.primary(from).ok_or(DisconnectReason::Closed)?;
         let _linked = Arc::clone(&primary.links);
@@ -153,6 +191,7 @@ impl ReplicaReceiver {
             let mut messages = Vec::new();
             tokio::select! {
                 biased;
+                _ = &mut dismissal => return Err(DisconnectReason::Closed),
                 body = poll_fn(|cx| link.poll_receive(cx)) => messages.push(body?),
                 // The primary should not learn of a lost copy only after its next heartbeat.
                 Ok(()) = changes.changed() => {}
@@ -165,11 +204,17 @@ impl ReplicaReceiver {
             }
 
             let is_asked = !messages.is_empty();
-            let acknowledgement = self.receive_from(&primary, sender, messages).await?;
+            let acknowledgement = self
+                .receive_from(&primary, sender, messages, Some(&mut link))
+                .await?;
             if is_asked || lacks_room || acknowledgement.is_refused {
                 lacks_room = acknowledgement.pressure_bytes > 0 || acknowledgement.is_full;
                 link.enqueue(&message::encode(&acknowledgement, &[]))?;
-                poll_fn(|cx| link.poll_flush(cx)).await?;
+                tokio::select! {
+                    biased;
+                    flushed = poll_fn(|cx| link.poll_flush(cx)) => flushed?,
+                    _ = &mut dismissal => return Err(DisconnectReason::Closed),
+                }
             }
         }
     }
@@ -185,50 +230,146 @@ impl ReplicaReceiver {
         messages: Vec<Vec<u8>>,
     ) -> Result<Acknowledgement, PeerError> {
         let primary = self.primary(from).ok_or(PeerError::OldStream)?;
-        self.receive_from(&primary, sender, messages).await
+        let received = self.receive_from(&primary, sender, messages, None).await;
+        received.map_err(|end| match end {
+            DisconnectReason::PeerError(error) => error,
+            _ => PeerError::OldStream,
+        })
     }
 
+    /// Returns when all accepted messages are applied. While they wait for a shard, it takes
+    /// further ones from `link`.
     async fn receive_from(
         &self,
         primary: &Arc<Primary>,
         sender: usize,
         messages: Vec<Vec<u8>>,
-    ) -> Result<Acknowledgement, PeerError> {
+        mut link: Option<&mut StreamLink>,
+    ) -> Result<Acknowledgement, DisconnectReason> {
         let streams = primary.streams.get();
         let stream = streams.and_then(|streams| streams.get(sender));
         let mut stream = stream.ok_or(PeerError::OldStream)?.lock().await;
-        let from = primary.process.id;
-
         self.check_copies(primary, &mut stream)?;
-        for body in messages {
-            let body = Bytes::from(body);
-            let (header, payload) =
-                message::decode::<MessageHeader>(&body).ok_or(PeerError::Undecodable)?;
-            // The last attachment has told the primary which changesets are applied, so it sends
-            // these again.
-            if header.attachment != stream.attachment || stream.is_refused {
-                continue;
-            }
 
-            let payload = body.slice_ref(payload);
-            if let Err(refusal) = self.apply(primary, &mut stream, header, payload).await {
-                stream.is_refused = true;
-                if let Some((error, address)) = refusal.zip(self.rpc.address(from)) {
-                    self.rpc.pool().peer_errors().record(error, address);
-                }
+        let mut queue = BatchQueue::new(&self.hub, &self.ownership);
+        // The link's end is reported only when the queue is empty.
+        let mut link_state = Ok(());
+        for body in messages {
+            link_state =
+                link_state.and_then(|()| self.accept(primary, &mut stream, &mut queue, body));
+        }
+
+        let mut has_news = true;
+        let mut early_mark = None;
+        while self.apply(primary, &mut stream, &mut queue).await == Progress::ShardLocked {
+            early_mark.get_or_insert_with(|| Arc::clone(&primary.early_acknowledgements));
+            let usable = link.as_deref_mut().filter(|_| link_state.is_ok());
+            let Some(link) = usable.filter(|_| queue.commit()) else {
+                sleep(LOCK_WAIT).await;
+                continue;
+            };
+
+            let acknowledgement = has_news.then(|| self.acknowledgement(primary, &mut stream));
+            let received = tokio::select! {
+                biased;
+                received = self.exchange(link, acknowledgement) => Some(received),
+                () = sleep(LOCK_WAIT) => None,
+            };
+            has_news = received.is_some();
+            if let Some(received) = received {
+                link_state =
+                    received.and_then(|body| self.accept(primary, &mut stream, &mut queue, body));
             }
         }
 
-        Ok(Acknowledgement {
+        drop(queue);
+        link_state.map(|()| self.acknowledgement(primary, &mut stream))
+    }
+
+    /// Sends an acknowledgement, and reads the next message if there is room for it. It loses
+    /// nothing if it is cancelled after its first poll.
+    async fn exchange(
+        &self,
+        link: &mut StreamLink,
+        acknowledgement: Option<Acknowledgement>,
+    ) -> Result<Vec<u8>, DisconnectReason> {
+        if let Some(acknowledgement) = acknowledgement {
+            link.enqueue(&message::encode(&acknowledgement, &[]))?;
+        }
+        poll_fn(|cx| link.poll_flush(cx)).await?;
+
+        let margin_bytes = self.hub.keyspace.ledger.budget().margin() as usize;
+        if self.hub.arriving_bytes() >= margin_bytes.min(WAITING_MAX_BYTES) {
+            pending::<()>().await;
+        }
+        poll_fn(|cx| link.poll_receive(cx)).await
+    }
+
+    fn acknowledgement(&self, primary: &Primary, stream: &mut IncomingStream) -> Acknowledgement {
+        Acknowledgement {
             attachment: stream.attachment,
             messages: stream.messages,
             missing: stream.missing.clone(),
             first_missing: stream.first_missing,
-            pressure_bytes: self.hub.pressure_bytes(from),
+            pressure_bytes: self.hub.pressure_bytes(primary.process.id),
             is_full: self.hub.is_full_as_replica(),
             is_refused: stream.is_refused,
             dictionary: stream.dictionaries.next_name(&self.hub.keyspace),
+        }
+    }
+
+    /// Puts the atomic batches of a message into the queue, unless it is outdated or refused.
+    fn accept(
+        &self,
+        primary: &Primary,
+        stream: &mut IncomingStream,
+        queue: &mut BatchQueue<'_>,
+        body: Vec<u8>,
+    ) -> Result<(), DisconnectReason> {
+        let body = Bytes::from(body);
+        let (header, payload) =
+            message::decode::<MessageHeader>(&body).ok_or(PeerError::Undecodable)?;
+        // The last attachment has told the primary which changesets are applied, so it sends these
+        // again.
+        if header.attachment != stream.attachment || stream.is_refused {
+            return Ok(());
+        }
+
+        let accepted = stream.follow(header).and_then(|()| {
+            let batches = self.collect_batches(stream, header, &body.slice_ref(payload))?;
+            let pushed = queue.push(primary.process.id, &mut stream.copies, batches);
+            pushed.map_err(|error| self.refusal(primary, error))
+        });
+        match accepted {
+            Ok(()) => stream.messages += 1,
+            Err(refusal) => self.refuse(primary, stream, refusal),
+        }
+        Ok(())
+    }
+
+    /// Applies the queue as far as possible. A failure refuses the stream.
+    async fn apply(
+        &self,
+        primary: &Primary,
+        stream: &mut IncomingStream,
+        queue: &mut BatchQueue<'_>,
+    ) -> Progress {
+        let result = queue.apply(&mut stream.applied).await;
+        // The batches before a failed one may have lost keys, too.
+        if let Err(refusal) = self.note_missing(stream) {
+            self.refuse(primary, stream, refusal);
+        }
+        result.unwrap_or_else(|error| {
+            self.refuse(primary, stream, self.refusal(primary, error));
+            Progress::Done
         })
+    }
+
+    fn refuse(&self, primary: &Primary, stream: &mut IncomingStream, refusal: Refusal) {
+        stream.is_refused = true;
+        if let Some((error, address)) = refusal.zip(self.rpc.address(primary.process.id)) {
+            self.rpc.pool().peer_errors().record(error, address);
+        }
     }
 
     /// Refuses a stream if this node has lost a copy. The next attachment tells the primary which.
@@ -261,55 +402,6 @@ impl ReplicaReceiver {
         Ok(())
     }
 
-    /// Applies the next message of a stream. It counts only if all its atomic batches are applied.
-    async fn apply(
-        &self,
-        primary: &Primary,
-        stream: &mut IncomingStream,
-        header: MessageHeader,
-        payload: Bytes,
-    ) -> Result<(), Refusal> {
-        // Later changes must not be applied without the earlier ones (R5).
-        if header.sequence != stream.messages {
-            return Err(Some(PeerError::MissingChangesets));
-        }
-
-        // The first parts of an atomic batch would be expanded with the wrong dictionary.
-        let is_kept = header.dictionary == name_of(&stream.dictionaries.used);
-        if !is_kept && !stream.batches.is_empty() || !stream.dictionaries.follow(header.dictionary)
-        {
-            return Err(Some(PeerError::Undecodable));
-        }
-
-        // An acknowledgement may be lost with its link, so lost keys are repeated until the primary
-        // confirms that it knows them.
-        let known = header.known_missing.saturating_sub(stream.first_missing) as usize;
-        let known = known.min(stream.missing.len());
-        stream.missing.drain(..known);
-        stream.first_missing += known as u64;
-
-        let batches = self.collect_batches(stream, header, &payload)?;
-        let mut applier = Applier {
-            hub: &self.hub,
-            ownership: &self.ownership,
-            primary: primary.process.id,
-            copies: &mut stream.copies,
-            dictionary: stream.dictionaries.used.as_ref(),
-            pace: &mut stream.pace,
-            applied: &mut stream.applied,
-            lost_keys: Vec::new(),
-        };
-        let result = applier.apply(batches).await;
-        let lost_keys = applier.lost_keys;
-
-        // The batches before a failed one may have lost keys, too, so these are noted before the
-        // result is checked.
-        self.note_missing(stream, lost_keys)?;
-        result.map_err(|error| self.refusal(primary, error))?;
-        stream.messages += 1;
-        Ok(())
-    }
-
     /// The atomic batches that end in a message.
     fn collect_batches(
         &self,
@@ -331,32 +423,28 @@ impl ReplicaReceiver {
             } = part.ok_or(Some(PeerError::Undecodable))?;
 
             let begun = stream.batches.remove(&shard);
-            if begun.as_ref().map_or(0, PartialBatch::bytes) + changes.len()
-                > ATOMIC_BATCH_MAX_BYTES
-            {
+            let is_split = begun.is_some() || !ends_batch;
+            let mut batch = begun.unwrap_or_default();
+            if is_split {
+                // The part keeps its whole message in memory.
+                batch.memory.add(&self.hub, payload.len());
+            }
+            if batch.memory.bytes() > ATOMIC_BATCH_MAX_BYTES {
                 return Err(Some(PeerError::ReplicationOverload));
             }
 
-            let (memory, chunks) = match begun {
-                // Most atomic batches fit into one part, and need no copy of their bytes.
-                None if ends_batch => (ArrivingChange::default(), vec![payload.slice_ref(changes)]),
-                begun => {
-                    let mut batch = begun.unwrap_or_default();
-                    batch.memory.add(&self.hub, changes.len());
-                    batch.push(changes);
-                    if !ends_batch {
-                        stream.batches.insert(shard, batch);
-                        continue;
-                    }
-                    (std::mem::take(&mut batch.memory), batch.into_chunks())
-                }
-            };
-
+            batch.chunks.push_back(payload.slice_ref(changes));
+            if !ends_batch {
+                stream.batches.insert(shard, batch);
+                continue;
+            }
             batches.push(AtomicBatch {
                 shard,
                 changeset: number,
-                chunks,
-                _memory: memory,
+                slots: BatchSlots::of(&batch.chunks).ok_or(Some(PeerError::Undecodable))?,
+                chunks: batch.chunks,
+                memory: batch.memory,
+                dictionary: stream.dictionaries.used.clone(),
                 primary_ms,
                 received_ms,
             });
@@ -368,14 +456,10 @@ impl ReplicaReceiver {
     ///
     /// # Errors
     /// They are too many, so the copies of some slots have ended.
-    fn note_missing(
-        &self,
-        stream: &mut IncomingStream,
-        lost_keys: Vec<LostKey>,
-    ) -> Result<(), Refusal> {
+    fn note_missing(&self, stream: &mut IncomingStream) -> Result<(), Refusal> {
         let mut bytes = lost_bytes(&stream.missing);
         let mut broken = Vec::new();
-        for key in lost_keys {
+        for key in stream.applied.lost_keys.drain(..) {
             bytes += lost_bytes(std::slice::from_ref(&key));
             if bytes <= MISSING_MAX_BYTES {
                 stream.missing.push(key);
@@ -393,8 +477,7 @@ impl ReplicaReceiver {
 
     fn refusal(&self, primary: &Primary, error: BatchError) -> Refusal {
         match error {
-            BatchError::Undecodable
-            | BatchError::Apply(ApplyError::Malformed(_) | ApplyError::OutOfSequence) => {
+            BatchError::Apply(ApplyError::Malformed(_) | ApplyError::OutOfSequence) => {
                 Some(PeerError::Undecodable)
             }
             BatchError::Apply(ApplyError::UnexpectedSlot(_)) => Some(PeerError::ForeignSlot),

@@ -1,7 +1,7 @@
 //! Receiver: the requests of each primary to this replica, and the copies that it has promised.
 //!
 //! - `changes`: reads, checks and acknowledges the messages of one stream
-//! - `atomic_batches`: applies the atomic batches of a message
+//! - `atomic_batches`: applies the atomic batches, or keeps them while a shard is locked
 
 mod atomic_batches;
 mod changes;
@@ -47,6 +47,8 @@ struct Primary {
     process: NodeProcess,
     /// One for each of its senders, from its first attachment on.
     streams: OnceLock<Box<[AsyncMutex<IncomingStream>]>>,
+    /// A stream holds a clone while it has acknowledged changes that it has not applied.
+    early_acknowledgements: Arc<()>,
     /// The task of each link holds a clone.
     links: Arc<()>,
     /// Slots of which the primary believes that this node has a copy. The lock is taken after those
@@ -57,6 +59,15 @@ struct Primary {
     last_copy: AtomicU64,
     /// Memory that the first copy in progress needs.
     expected_bytes: AtomicU64,
+}
+
+impl Primary {
+    /// Waits until the streams have applied all that they have acknowledged so far.
+    async fn wait_for_streams(&self) {
+        for stream in self.streams.get().into_iter().flatten() {
+            drop(stream.lock().await);
+        }
+    }
 }
 
 /// See [`RpcRequest::Attach`].
@@ -120,6 +131,11 @@ impl ReplicaReceiver {
         let Some(primary) = self.primary(from) else {
             return RpcResponse::Refused("the replica does not know this process yet".to_owned());
         };
+
+        // The primary takes all acknowledged changes for applied, as when it compares checksums.
+        if Arc::strong_count(&primary.early_acknowledgements) > 1 {
+            primary.wait_for_streams().await;
+        }
 
         let result = match request {
             // By its earlier table, this node would report the copies of slots that the primary has

@@ -24,8 +24,9 @@ use larder_store::key::ShardMap;
 use larder_store::shard_set::ShardSet;
 use larder_store::transfer::changeset::ChangesetReader;
 
-/// Approximate length of a message. Longer changesets are split.
-pub const MESSAGE_BYTES: usize = 256 * 1024;
+/// A message ends with the record that brings it to this length. Its buffers are short, so that the
+/// allocator uses their pages again.
+pub const MESSAGE_BYTES: usize = 64 * 1024;
 /// Time without messages after which an empty one is sent, so that each side notices if the other
 /// is gone.
 const KEEPALIVE: Duration = Duration::from_secs(2);

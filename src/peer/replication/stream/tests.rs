@@ -242,7 +242,7 @@ fn long_changesets_are_split_and_wait_for_acknowledgements() {
                 lengths.clear();
             }
         }
-        assert!(lengths.iter().all(|length| *length <= MESSAGE_BYTES + 100));
+        assert!(lengths.iter().all(|length| *length < 2 * MESSAGE_BYTES));
     }
     assert_eq!(scene.acknowledge(), Some(changeset));
 }
@@ -308,7 +308,7 @@ fn a_new_stream_begins_with_plain_values() {
 #[test]
 fn a_replica_is_not_blamed_for_a_worker_that_sends_slowly() {
     let mut scene = Scene::new();
-    scene.write("a", 16 * MESSAGE_BYTES);
+    scene.write("a", 32 * MESSAGE_BYTES);
     let sealed = [scene.sealed()];
     for seconds in 0..8 {
         assert!(scene.send(false).is_some());

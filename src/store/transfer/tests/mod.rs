@@ -22,7 +22,8 @@ use crate::keyspace::Keyspace;
 use crate::table::ValueBuffer;
 use crate::transfer::export::SlotExport;
 use crate::transfer::incoming::{ApplyError, IncomingSlots};
-use crate::transfer::record::{BodyKind, PART_BYTES, Record, RecordError};
+use crate::transfer::record::{BodyKind, Record, RecordError};
+use crate::transfer::send_buffer::SLICE_BYTES;
 use crate::transfer::send_buffer::SendBuffer;
 use crate::transfer::slots::PURGED_PER_STEP;
 use crate::value::listpack::Element;
@@ -315,8 +316,8 @@ fn the_bound_of_dirty_keys_grows_with_the_memory_limit() {
 /// A source with one entry in several parts, and the migration's records of it.
 fn parts() -> (Keyspace, Vec<Vec<u8>>) {
     let source = keyspace(0, Policy::AllkeysLru, 1);
-    let key = format!("{}{}", MIGRATING[0], "k".repeat(PART_BYTES / 2));
-    let value: Vec<u8> = (0..PART_BYTES * 2).map(|at| (at / 251) as u8).collect();
+    let key = format!("{}{}", MIGRATING[0], "k".repeat(SLICE_BYTES / 2));
+    let value: Vec<u8> = (0..SLICE_BYTES * 2).map(|at| (at / 251) as u8).collect();
     set(
         &source,
         key.as_bytes(),
