@@ -187,7 +187,7 @@ parameters! {
         /// Eviction policy when `maxmemory` is reached. The `lru` policies use the last access,
         /// the `lfu` policies S3-FIFO.
         maxmemory_policy: EvictionPolicy = Param::typed("maxmemory-policy", "allkeys-lru").mutable();
-        /// Whether strings and small hashes are compressed in memory, with a dictionary that is
+        /// Whether strings, hashes and lists are compressed in memory, with a dictionary that is
         /// trained on them. `auto` begins near `maxmemory`, and `yes` at once. An RDB file has the
         /// plain bytes, so it can be several times `maxmemory`. As `redis-server`, or with a
         /// `redis.conf`, the default is `no`.

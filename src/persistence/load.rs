@@ -30,9 +30,11 @@ use larder_rdb::section::{self, Section, SectionReader, Trailer};
 use larder_rdb::skipped::SkippedKeys;
 use larder_resp::args::OwnedArgs;
 use larder_store::capture::load::{LOADED_PER_STEP, LoadedKey};
+use larder_store::compression::elements::{Arrival, ArrivingKey};
 use larder_store::compression::exchange::{DICTIONARY_FIELD, Dictionaries};
 use larder_store::db::put::NewValue;
 use larder_store::transfer::journal::Journal;
+use larder_store::value::compressed::Compressible;
 use larder_store::value::rdb::{self, RdbReader, kind, opcode};
 use larder_store::value::{Thresholds, Value};
 
@@ -459,7 +461,20 @@ impl<'a> Loader<'a> {
     ) -> Result<LoadedKey<'k>, &'static str> {
         let invalid = |_| "invalid value";
         let decode = |body: RdbReader<'_>| {
-            rdb::decode_body(key.kind, body, &self.thresholds).map_err(invalid)
+            let arriving = ArrivingKey {
+                keyspace: &self.hub.keyspace,
+                db,
+                name: &key.name,
+            };
+            let mut arrival = Arrival::default();
+            let grown =
+                &mut |collection: &mut dyn Compressible| arrival.follow_load(arriving, collection);
+            let mut value =
+                rdb::decode_body(key.kind, body, &self.thresholds, grown).map_err(invalid)?;
+            if let Some(collection) = value.compressible_mut() {
+                arrival.finish_load(arriving, collection);
+            }
+            Ok(value)
         };
         let mut body = RdbReader::new(key.body);
         let value = match (key.kind, long_value) {

@@ -21,6 +21,7 @@ use crate::local_slot::LocalSlot;
 use crate::memory::arena::{Arena, ArenaFull, Handle};
 use crate::memory::object::{Object, ObjectTable};
 use crate::stored_string::StoredString;
+use crate::value::compressed::Totals;
 use crate::value::hash::Hash;
 use crate::value::{Value, ValueRef, ValueType};
 use larder_base::rng::Rng;
@@ -92,6 +93,11 @@ impl EntryTable {
     pub(crate) fn search(&self, key: &Key<'_>) -> Option<Handle> {
         self.index
             .find(key.hashed, |handle| self.key(handle) == key.bytes)
+    }
+
+    /// Finds an entry whose key has this hash.
+    pub(crate) fn by_hash(&self, key: KeyHash) -> Option<Handle> {
+        self.index.find(key, |handle| self.key_hash(handle) == key)
     }
 
     /// Finds the key's entry if it is fresh or stale, as a copy of the slot needs it.
@@ -352,12 +358,22 @@ impl EntryTable {
     /// The bytes that an entry's value would take in addition if it were plain.
     #[inline]
     pub(crate) fn saved_bytes(&self, handle: Handle) -> usize {
-        match self.compressed_hash(handle) {
-            Some(hash) => hash.plain_bytes().saturating_sub(hash.content().len()),
-            None => self.string(handle).map_or(0, |string| {
-                string.len().saturating_sub(string.stored_bytes())
-            }),
+        match self.compressed(handle) {
+            Some(compressed) if compressed.is_hash => compressed
+                .plain_bytes()
+                .saturating_sub(compressed.content().len()),
+            Some(compressed) => compressed.share().totals.saved_bytes(),
+            None => self
+                .object_value(handle)
+                .map_or(0, |value| value.as_ref().saved_bytes()),
         }
+    }
+
+    /// The sums over all compressed values and elements.
+    pub(crate) fn compressed_totals(&self) -> Totals {
+        let mut totals = self.compressed_values.totals;
+        totals.add(self.objects.sums.elements);
+        totals
     }
 
     #[inline]

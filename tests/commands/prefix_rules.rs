@@ -412,7 +412,7 @@ fn pinned_keys_survive_a_full_cache_and_have_a_bounded_share() {
     let server = Server::start(&["--maxmemory", "8mb"]);
     let mut client = server.connect();
     let value = "v".repeat(20_000);
-    client.check_all("SET queue:old v => OK\nPREFIX SET queue: EVICT no => OK");
+    client.check_all("SET queue:old v => OK\nPREFIX SET queue: EVICT no COMPRESS no => OK");
     client.check("SETRANGE queue:sparse 6000000 v", NO_ROOM);
     let jobs = (0..1000).position(|_| client.cmd(&["RPUSH", "queue:jobs", &value]).is_error());
     let jobs = jobs.expect("the share is used up");

@@ -137,6 +137,8 @@ fn a_queue_that_exceeds_maxmemory_is_loaded_if_it_cannot_be_evicted() {
             "64mb",
             "--maxmemory-policy",
             policy,
+            "--compression",
+            "no",
         ];
         let small = start_loaded(&flags);
         let mut client = small.connect();

@@ -305,7 +305,9 @@ fn advise_says_which_memory_does_not_shrink_and_warns_of_mixed_users() {
         rand::fill(&mut value[..]);
         client.cmd(&[b"SET", format!("zipped:{number}").as_bytes(), &value]);
         client.cmd(&[b"SET", format!("session:{number}").as_bytes(), &value]);
-        client.cmd(&[&b"RPUSH"[..], b"queue", &value, &value]);
+        for half in [b"a", b"b"] {
+            client.cmd(&[&b"SADD"[..], b"seen", &[&value[..], half].concat()]);
+        }
     }
     client.check("ACL SETUSER shop on nopass ~shop:* +@all", "OK");
     wait_until("an estimate", || {
@@ -313,7 +315,7 @@ fn advise_says_which_memory_does_not_shrink_and_warns_of_mixed_users() {
     });
     let text = advise(&server, &[]);
     for (reason, percent) in [
-        ("large collections", 50),
+        ("sorted sets", 50),
         ("client has compressed", 25),
         ("exempts", 25),
     ] {
@@ -340,7 +342,7 @@ fn advise_finds_one_string_that_is_too_long_among_many_keys() {
     wait_until("the string is found", || {
         advise(&server, &[]).contains("strings of more than 2 MB")
     });
-    assert!(!advise(&server, &[]).contains("large collections"));
+    assert!(!advise(&server, &[]).contains("sorted sets"));
 }
 
 #[test]

@@ -165,6 +165,119 @@ impl Kind {
     }
 }
 
+/// The keys in which an application keeps its documents. A collection has the key of its number.
+#[derive(Clone, Copy, Debug)]
+pub enum Shape {
+    Strings,
+    OneList,
+    /// Lists of 12.
+    ShortLists,
+    OneHash,
+    /// Hashes of 100 fields.
+    Hashes,
+}
+
+impl Shape {
+    pub const COLLECTIONS: [Self; 4] =
+        [Self::OneList, Self::ShortLists, Self::OneHash, Self::Hashes];
+
+    /// The request for a document, with one of three commands: for strings, lists and hashes.
+    fn request(self, kind: Kind, number: usize, commands: [&str; 3]) -> Vec<u8> {
+        let (command, size) = match self {
+            Self::Strings => (commands[0], 1),
+            Self::OneList => (commands[1], usize::MAX),
+            Self::ShortLists => (commands[1], 12),
+            Self::OneHash => (commands[2], usize::MAX),
+            Self::Hashes => (commands[2], 100),
+        };
+        let words: Vec<String> = command
+            .split(' ')
+            .map(|word| match word {
+                "KEY" => kind.key(number / size),
+                "INDEX" => (number % size).to_string(),
+                "VALUE" => kind.value(number),
+                _ => word.to_owned(),
+            })
+            .collect();
+        encode(&words)
+    }
+
+    fn call(
+        self,
+        client: &mut Client,
+        kind: Kind,
+        batch: Range<usize>,
+        commands: [&str; 3],
+    ) -> Vec<Frame> {
+        let requests: Vec<Vec<u8>> = batch
+            .map(|number| self.request(kind, number, commands))
+            .collect();
+        client.send_raw(&requests.concat());
+        requests.iter().map(|_| client.reply()).collect()
+    }
+
+    /// Stores documents. No write may fail.
+    #[track_caller]
+    pub fn write(self, client: &mut Client, kind: Kind, numbers: Range<usize>) {
+        for batch in batches(numbers) {
+            let replies = self.call(client, kind, batch, WRITES);
+            assert_eq!(replies.iter().find(|reply| reply.is_error()), None);
+        }
+    }
+
+    /// Stores documents from number 0 on, until the server refuses one. Returns their number.
+    #[track_caller]
+    pub fn fill(self, client: &mut Client, kind: Kind) -> usize {
+        // A pipeline would store further documents behind the refused one.
+        let mut numbers = 0..TOO_MANY;
+        numbers
+            .find(|&number| self.call(client, kind, number..number + 1, WRITES)[0].is_error())
+            .expect("the server becomes full")
+    }
+
+    /// Checks that all of these documents have their values.
+    #[track_caller]
+    pub fn verify(self, client: &mut Client, kind: Kind, numbers: Range<usize>) {
+        self.read(
+            client,
+            kind,
+            numbers,
+            ["GET KEY", "LINDEX KEY INDEX", "HGET KEY INDEX"],
+        );
+    }
+
+    /// As [`Self::verify`], and removes them.
+    #[track_caller]
+    pub fn drain(self, client: &mut Client, kind: Kind, numbers: Range<usize>) {
+        self.read(
+            client,
+            kind,
+            numbers,
+            ["GETDEL KEY", "LPOP KEY", "HGETDEL KEY FIELDS 1 INDEX"],
+        );
+    }
+
+    #[track_caller]
+    fn read(self, client: &mut Client, kind: Kind, numbers: Range<usize>, commands: [&str; 3]) {
+        for batch in batches(numbers) {
+            for (number, reply) in batch.clone().zip(self.call(client, kind, batch, commands)) {
+                let value = if let Frame::Array(values) = &reply {
+                    &values[0]
+                } else {
+                    &reply
+                };
+                assert_eq!(
+                    *value,
+                    Frame::Bulk(kind.value(number).into()),
+                    "{self:?} {number}"
+                );
+            }
+        }
+    }
+}
+
+const WRITES: [&str; 3] = ["SET KEY VALUE", "RPUSH KEY VALUE", "HSET KEY INDEX VALUE"];
+
 fn batches(numbers: Range<usize>) -> impl Iterator<Item = Range<usize>> {
     let end = numbers.end;
     numbers

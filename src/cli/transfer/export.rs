@@ -301,6 +301,7 @@ impl<W: Write> Export<'_, W> {
             key.kind,
             rdb::RdbReader::new(key.body),
             &Thresholds::default(),
+            &mut |_| {},
         );
         let hash = hash.map_err(|_| anyhow!("the hash {} is invalid", key.name.escape_ascii()))?;
         self.records.push(key.meta, &key.name, |out| {

@@ -35,6 +35,7 @@ pub(crate) fn write_element(reply: &mut Reply, element: Element<'_>) {
     match element {
         Element::Bytes(bytes) => reply.bulk(bytes),
         Element::Int(value) => reply.bulk_integer(value),
+        Element::Compressed(compressed) => compressed.with_plain(|plain| reply.bulk(plain)),
     }
 }
 

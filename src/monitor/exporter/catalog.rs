@@ -187,7 +187,7 @@ catalog! {
             "Memory of clients, held requests and Lua, which may come on top of maxmemory."
             |now| now.hub.clients_bytes();
         Gauge "larder_compressed_values" []
-            "Strings and hashes that are compressed, including copies."
+            "Strings, hashes and elements that are compressed, including copies."
             |now| now.compression.values;
         Gauge "larder_compressed_plain_bytes" []
             "Length of the compressed values, as clients read them."

@@ -125,7 +125,7 @@ pub(crate) fn mixes_users(hub: &Hub) -> bool {
 /// compressed, and on users.
 pub(crate) fn add_warnings(advice: &mut Advice, nodes: impl Iterator<Item = Storage> + Clone) {
     const REASONS: [&str; 4] = [
-        "large collections or other types. Only strings and hashes are compressed, and no hash with field TTLs, more than 32 fields or more than 128 KB.",
+        "sets, sorted sets, streams, or lists and large hashes with elements of less than 64 bytes. These are not compressed.",
         "strings of more than 2 MB, which are too long to be compressed.",
         "values that the client has compressed or encrypted. Larder gains more if the client sends them plain; the guide to compression names the settings.",
         "keys that a rule with `COMPRESS no` exempts.",

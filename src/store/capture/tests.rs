@@ -134,6 +134,7 @@ fn decode(records: &mut RecordBuffer) -> Contents {
                     kind,
                     RdbReader::new(&body[..body.len() - reader.rest().len()]),
                     &Thresholds::default(),
+                    &mut |_| {},
                 );
                 assert_eq!(
                     found.insert((db, name), of_value(value.expect("a value").as_ref(), 1, 0)),

@@ -5,8 +5,13 @@
 
 use std::sync::Arc;
 
-use super::codec::{BLOCK_HEADER_BYTES, Dictionary, Encoder, STRING_BYTES_MAX, ZstdBlock};
+use super::codec::{
+    BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, Dictionary, Encoder, STRING_BYTES_MAX, ZstdBlock,
+};
 use super::schedule::Written;
+use crate::index::hash_index::KeyHash;
+use crate::value::ValueRef;
+use crate::value::hash::HashRef;
 use larder_base::rules::lookup::RuleTable;
 
 /// Shortest value that is compressed. Shorter ones gain too little beside their key and header.
@@ -21,6 +26,23 @@ const CLASSES: usize = 2 * (STRING_BYTES_MAX.ilog2() as usize + 1);
 /// ASCII.
 const PROBED_BYTES: usize = 32;
 const BINARY_BYTES_MIN: u32 = 8;
+/// Shortest string that stays plain if it looks like a bitmap, and the bytes in its middle that
+/// show that. The expansion of a shorter one takes a few microseconds.
+const BITMAP_BYTES_MIN: usize = 16 * 1024;
+const BITMAP_PROBE_BYTES: usize = 256;
+/// A draw of keys may miss the few collections that hold most of the memory. So a database notes
+/// the last ones that have doubled their size, from this size on.
+const LARGE_BYTES: usize = 64 * 1024;
+const LARGE_KEYS_MAX: usize = 16;
+
+/// Whether the elements of a value are compressed one by one, and not the value as a whole.
+pub(crate) fn goes_by_elements(value: ValueRef<'_>) -> bool {
+    match value {
+        ValueRef::List(_) => true,
+        ValueRef::Hash(hash @ HashRef::Table(_)) => !hash.is_flat_within(BLOCK_BYTES_MAX),
+        _ => false,
+    }
+}
 
 /// The decision of a keyspace for all its databases.
 #[derive(Clone, Debug, Default)]
@@ -64,22 +86,26 @@ impl Candidate<'_> {
 pub(super) enum SweepScope {
     #[default]
     All,
-    /// The plain hashes that nobody has edited since the last sweep.
-    IdleHashes,
+    /// What edits have left plain: elements, and the small hashes that nobody has edited since the
+    /// last sweep.
+    Edits,
 }
 
 /// What a database's last sweep has left undone, and what has happened since its start. Sizes are
 /// estimates, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Unswept {
-    /// The hashes that are plain because of an edit.
+    /// The hashes and elements that are plain because of an edit.
     pub(super) edited_bytes: usize,
     /// The growth by writes and edits.
     pub(super) added_bytes: usize,
-    /// The hashes that did not shrink. The next sweep tries them again, so it comes later.
+    /// The hashes and elements that did not shrink. The next sweep tries them again, so it comes
+    /// later.
     pub(super) futile_bytes: usize,
     /// The memory that values lack which should become plain, or get another dictionary.
     pub(super) lacking_bytes: usize,
+    /// A collection with an older dictionary has been stored.
+    pub(super) has_outdated: bool,
 }
 
 /// The progress of a database's sweep.
@@ -87,8 +113,10 @@ pub(crate) struct Unswept {
 pub(crate) struct SweepCursor {
     pub(super) slab: usize,
     pub(super) cell: usize,
+    /// Whether the pass over the elements of the entry in that cell has begun.
+    pub(super) is_within: bool,
     pub(super) scope: SweepScope,
-    /// The edited hashes at its start, in bytes.
+    /// The edited collections at its start, in bytes.
     pub(super) edited_bytes: usize,
     /// Whether each compressed value is expanded, to find the damaged ones.
     pub(super) verifies: bool,
@@ -116,6 +144,8 @@ pub(crate) struct Compressor {
     pub(super) owed_bytes: usize,
     /// The memory of a value that was taken out of its entry for an edit. Its return is no growth.
     pub(crate) taken_bytes: usize,
+    /// See [`LARGE_BYTES`]; the oldest comes first. The keys may be gone.
+    pub(super) large_keys: Vec<KeyHash>,
 }
 
 impl Default for Compressor {
@@ -129,6 +159,7 @@ impl Default for Compressor {
             sweep: None,
             has_room: false,
             taken_bytes: 0,
+            large_keys: Vec::new(),
             owed_bytes: 0,
             unswept: Unswept::default(),
         }
@@ -153,6 +184,21 @@ impl Compressor {
         };
         self.setting = setting.clone();
         self.backoffs = [Backoff::default(); CLASSES];
+    }
+
+    /// A compressor with the same setting and rules.
+    pub(super) fn detached(&self) -> Self {
+        Self {
+            bytes_min: self.bytes_min,
+            setting: self.setting.clone(),
+            rules: self.rules.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// See [`Mode::Always`](super::Mode::Always).
+    pub(super) fn takes_all(&self) -> bool {
+        self.setting.takes_all
     }
 
     pub(crate) fn set_rules(&mut self, rules: &Arc<RuleTable>) {
@@ -193,21 +239,31 @@ impl Compressor {
         plain: &'a [u8],
         is_raw: bool,
     ) -> Option<Candidate<'a>> {
-        let is_candidate = self.concerns(plain.len()) && self.allows(key, plain.len(), is_raw);
+        let is_candidate = self.concerns(plain.len()) && self.allows(key, plain, is_raw);
         is_candidate.then(|| Candidate {
             plain,
             is_binary: is_binary(plain),
         })
     }
 
+    /// As [`Self::candidate`], for an element of a key that is not exempt.
+    pub(super) fn element<'a>(&self, plain: &'a [u8]) -> Option<Candidate<'a>> {
+        (self.concerns(plain.len()) && plain.len() <= STRING_BYTES_MAX).then(|| Candidate {
+            plain,
+            is_binary: is_binary(plain),
+        })
+    }
+
     /// Whether a value would be a candidate if compression were on.
-    pub(super) fn may_sample(&self, key: &[u8], length: usize, is_raw: bool) -> bool {
-        length >= PLAIN_BYTES_MIN && self.allows(key, length, is_raw)
+    pub(super) fn may_sample(&self, key: &[u8], plain: &[u8], is_raw: bool) -> bool {
+        plain.len() >= PLAIN_BYTES_MIN && self.allows(key, plain, is_raw)
     }
 
     #[inline]
-    fn allows(&self, key: &[u8], length: usize, is_raw: bool) -> bool {
-        !is_raw && length <= STRING_BYTES_MAX && !self.is_exempt(key)
+    fn allows(&self, key: &[u8], plain: &[u8], is_raw: bool) -> bool {
+        let is_bitmap =
+            plain.len() >= BITMAP_BYTES_MIN && !self.takes_all() && looks_like_bitmap(plain);
+        !is_raw && !is_bitmap && plain.len() <= STRING_BYTES_MAX && !self.is_exempt(key)
     }
 
     /// Whether a key has the rule `COMPRESS no`.
@@ -262,7 +318,7 @@ impl Compressor {
         block
     }
 
-    /// Counts an edit that leaves a hash plain, with its memory before and after.
+    /// Counts an edit that leaves a hash or some elements plain, with the memory before and after.
     #[inline]
     pub(crate) fn count_edit(&mut self, before: usize, after: usize) {
         let bytes = after.saturating_sub(before + std::mem::take(&mut self.taken_bytes));
@@ -270,17 +326,43 @@ impl Compressor {
             self.unswept.edited_bytes += bytes;
             self.unswept.added_bytes += bytes;
             self.owed_bytes += bytes;
+            // With a dictionary, the sweep counts these bytes for the schedule.
+            if self.setting.encoder.is_none() && bytes > 0 {
+                self.written.add_value(bytes, bytes, false);
+            }
         }
+    }
+
+    /// Notes a list or hash that has become [large](LARGE_BYTES), or has doubled since.
+    #[inline]
+    pub(crate) fn note_growth(&mut self, key: KeyHash, before: usize, after: usize) {
+        // The two have different highest bits if they differ by more than `before`.
+        if after >= LARGE_BYTES && before ^ after > before {
+            self.note_large(key);
+        }
+    }
+
+    #[cold]
+    fn note_large(&mut self, key: KeyHash) {
+        self.large_keys.retain(|other| *other != key);
+        if self.large_keys.len() == LARGE_KEYS_MAX {
+            self.large_keys.remove(0);
+        }
+        self.large_keys.push(key);
     }
 
     /// Counts the write of a candidate, which takes `stored_bytes`.
     #[inline]
     pub(crate) fn count(&mut self, candidate: Candidate<'_>, stored_bytes: usize) {
-        self.written.values += 1;
-        self.written.binary_values += u64::from(candidate.is_binary);
-        self.written.plain_bytes += candidate.plain.len() as u64;
-        self.written.stored_bytes += stored_bytes as u64;
+        self.count_for_schedule(candidate, stored_bytes);
         self.unswept.added_bytes += stored_bytes;
+    }
+
+    /// As [`Self::count`], for a candidate whose edit has counted the growth.
+    #[inline]
+    pub(super) fn count_for_schedule(&mut self, candidate: Candidate<'_>, stored_bytes: usize) {
+        self.written
+            .add_value(candidate.plain.len(), stored_bytes, candidate.is_binary);
     }
 }
 
@@ -288,6 +370,20 @@ impl Compressor {
 #[inline]
 pub(super) fn is_worthwhile(compressed_bytes: usize, plain_bytes: usize) -> bool {
     compressed_bytes <= plain_bytes - plain_bytes / GAIN_SHARE
+}
+
+/// Whether the middle of a long string looks like a bitmap, from which each `GETBIT` would expand
+/// all bits. A bitmap that shrinks has many bytes with all bits equal. Serialized objects and
+/// UTF-16 have those, too, but most of their other bytes are text.
+#[inline(never)]
+fn looks_like_bitmap(value: &[u8]) -> bool {
+    let probed = &value[value.len() / 2..][..BITMAP_PROBE_BYTES];
+    let uniform = probed
+        .iter()
+        .filter(|byte| matches!(byte, 0 | 0xFF))
+        .count();
+    let text = probed.iter().filter(|byte| byte.is_ascii_graphic()).count();
+    uniform >= BITMAP_PROBE_BYTES / 16 && 2 * text <= BITMAP_PROBE_BYTES - uniform
 }
 
 /// Whether the middle of a value looks like binary data. Half of all random bytes have their

@@ -15,9 +15,9 @@ use super::shared::SharedState;
 use super::status::{CompressionStats, Estimate, Mode, State};
 use super::sweep::Sweeper;
 use super::training::{self, VALUES_MIN};
-use super::values::Totals;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, PendingWork};
 use crate::shard::Shard;
+use crate::value::compressed::{Compressible, Totals};
 use larder_base::clock::thread_cpu_ns;
 use larder_base::rng::Rng;
 use larder_base::text::human_memory;
@@ -187,7 +187,7 @@ impl Keyspace {
         let has_sweep = if compression.has_work() {
             Some(compression.is_sweeping())
         } else {
-            self.sweep_edited_hashes(EDITED_SHARE)
+            self.sweep_edits(EDITED_SHARE)
         };
         if has_sweep == Some(true) {
             return false;
@@ -257,13 +257,37 @@ impl Keyspace {
         spawned.is_ok()
     }
 
-    /// Trains a dictionary, and adopts it if it is better. The caller must have the turn, and no
-    /// other lock.
+    /// Trains the first dictionary on a collection that is not stored yet. The caller must hold no
+    /// lock.
+    pub(super) fn train_on(&self, collection: &dyn Compressible) {
+        let _turn = self.compression.turn.lock();
+        let state = self.compression.state.lock();
+        let is_needed =
+            matches!(state.mode, Mode::Auto | Mode::Yes) && state.setting.encoder.is_none();
+        drop(state);
+        if is_needed {
+            let bytes = training_bytes(self.limit_bytes());
+            self.train_with(|seed| {
+                Sample::of_collection(collection, bytes, &mut Rng::seeded(seed))
+            });
+        }
+    }
+
+    /// Trains a dictionary on the store. The caller must have the turn, and no other lock.
     fn train(&self) {
+        // The mode may have changed since the thread was started.
+        let may_train = self.may_train(&self.compression.state.lock());
+        if may_train {
+            self.train_with(|seed| self.draw_sample(seed));
+        }
+    }
+
+    /// Trains a dictionary on the sample that `draw` gives for a seed, and adopts it if it is
+    /// better.
+    fn train_with(&self, draw: impl FnOnce(u64) -> Sample) {
         let compression = &self.compression;
         let state = compression.state.lock();
-        // The mode may have changed since the thread was started.
-        if !self.may_train(&state) {
+        if state.mode == Mode::No || state.mode == Mode::Always {
             return;
         }
 
@@ -274,7 +298,7 @@ impl Keyspace {
 
         let sampled_bytes = self.counted_bytes().max(USED_BYTES_MIN);
         let began_ns = thread_cpu_ns();
-        let trained = self.try_dictionary(present.as_deref(), seed);
+        let trained = self.try_dictionary(present.as_deref(), &draw(seed));
         compression
             .meter
             .cpu_ns
@@ -377,9 +401,8 @@ impl Keyspace {
     fn try_dictionary(
         &self,
         present: Option<&Encoder>,
-        seed: u64,
+        sample: &Sample,
     ) -> Result<Option<Trained>, &'static str> {
-        let sample = self.draw_sample(seed);
         let content = if sample.training.len() >= VALUES_MIN {
             training::train(&sample.training)?
         } else if sample.has_long_strings() && present.is_none() {
@@ -417,7 +440,9 @@ impl Keyspace {
     /// lock.
     pub fn estimate_compression(&self) -> Option<Estimate> {
         let present = self.compression.state.lock().setting.encoder.clone();
-        let trained = self.try_dictionary(present.as_deref(), 0).ok()??;
+        let trained = self
+            .try_dictionary(present.as_deref(), &self.draw_sample(0))
+            .ok()??;
         let used_bytes = self.counted_bytes();
         // The draws are random, so the estimate of the values may exceed all memory.
         let saved_bytes = trained.saved_bytes.min(trained.gain * used_bytes as f64) as u64;
@@ -480,7 +505,7 @@ impl Keyspace {
         let mut lacking_bytes = 0;
         for db in shard.dbs_mut() {
             lacking_bytes += db.compressor.unswept.lacking_bytes;
-            totals.add(db.table.compressed_values.totals);
+            totals.add(db.table.compressed_totals());
             written = written + std::mem::take(&mut db.compressor.written);
         }
 

@@ -1,4 +1,4 @@
-//! Compression of strings and small hashes, by Zstandard with a dictionary that the node trains on
+//! Compression of strings, hashes and lists, by Zstandard with a dictionary that the node trains on
 //! its own values.
 //!
 //! While the room is needed, a value is compressed when it is written. A read expands it without a
@@ -22,6 +22,7 @@
 //! obstacles   estimates the memory that does not shrink, by its reason
 //! exchange    carries dictionaries over a restart, and to the other nodes of a cluster
 //! values      the format of a compressed entry, and the compressed values of one database
+//! elements    compresses the elements of lists and of large hashes one by one
 //! hot_values  each thread's cache of the values that it reads often
 //! compressor  decides for each write of one database whether to compress it
 //! sweep       converts the older values of a database
@@ -30,6 +31,7 @@
 pub(crate) mod codec;
 pub(crate) mod compressor;
 pub(crate) mod control;
+pub mod elements;
 pub mod exchange;
 mod hot_values;
 pub mod obstacles;
@@ -40,7 +42,7 @@ pub(crate) mod shared;
 mod status;
 pub(crate) mod sweep;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod training;
 pub(crate) mod values;
 

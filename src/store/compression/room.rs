@@ -7,17 +7,17 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::sweep::{Sweeper, TURNOVER_SHARE};
-use super::values::RATIO_MAX;
 use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use crate::shard::Shard;
 use crate::shard_set::ShardSet;
+use crate::value::compressed::RATIO_MAX;
 
 /// The share of the limit below which the plain data needs no compression.
 const ROOMY_PERCENT: i64 = 80;
 /// Compression lasts at least this long, because each beginning costs a sweep.
 const ACTIVE_MIN_MS: u64 = 60_000;
-/// Edited hashes are stored uncompressed. If they take more than `1 / EDITED_SHARE` of a database's
+/// Edits are stored uncompressed. If they take more than `1 / EDITED_SHARE` of a database's
 /// memory, a full cache compresses them before it begins to evict.
 pub(super) const EDITED_SHARE: usize = TURNOVER_SHARE / 2;
 
@@ -50,6 +50,13 @@ impl Keyspace {
     fn is_short_of_room(&self) -> bool {
         let budget = self.ledger.budget();
         budget.is_nearly_full() || self.fills_pinned_share(budget.allowance() as usize)
+    }
+
+    /// Whether the data would be in the last eighth of the limit with `bytes` more.
+    pub(super) fn would_be_nearly_full(&self, bytes: usize) -> bool {
+        let mut budget = self.ledger.budget();
+        budget.data += bytes as i64;
+        budget.is_nearly_full()
     }
 
     /// Begins compression in a shard that a transaction or script keeps locked, if its writes have
@@ -112,32 +119,32 @@ impl Keyspace {
         }
     }
 
-    /// Begins to compress the edited hashes, too, because a write would be refused otherwise.
+    /// Begins to compress the edited collections, too, because a write would be refused otherwise.
     /// Returns whether a sweep has work. The caller must hold no lock.
     pub fn hurry_sweep(&self) -> bool {
         let compression = &self.compression;
         if compression.is_sweeping() || compression.is_exhausted.load(Relaxed) {
             return compression.is_sweeping();
         }
-        let has_work = self.sweep_edited_hashes(TURNOVER_SHARE * TURNOVER_SHARE) == Some(true);
+        let has_work = self.sweep_edits(TURNOVER_SHARE * TURNOVER_SHARE) == Some(true);
         compression.is_exhausted.store(!has_work, Relaxed);
         has_work
     }
 
-    /// Starts to compress the edited hashes if the cache is above its limit and does not evict yet.
-    /// Returns whether a sweep or a training is then under way. The caller must hold no lock.
+    /// Starts to compress the edited collections if the cache is above its limit and does not evict
+    /// yet. Returns whether a sweep or a training is then under way. The caller must hold no lock.
     #[inline]
     pub(crate) fn sweep_before_eviction(&self) -> bool {
         let compression = &self.compression;
         if compression.is_evicting.load(Relaxed) || self.ledger.budget().excess() <= 0 {
             return false;
         }
-        compression.has_work() || self.sweep_edited_hashes(EDITED_SHARE) == Some(true)
+        compression.has_work() || self.sweep_edits(EDITED_SHARE) == Some(true)
     }
 
-    /// Begins to compress the edited hashes where they take more than one part in `share` of a
+    /// Begins to compress the edited collections where they take more than one part in `share` of a
     /// database. Returns whether a sweep has work; `None` if none has, but a shard was busy.
-    pub(super) fn sweep_edited_hashes(&self, share: usize) -> Option<bool> {
+    pub(super) fn sweep_edits(&self, share: usize) -> Option<bool> {
         let mut has_seen_all = true;
         for number in 0..self.shards() {
             let Some(mut shard) = self.try_lock_for(number, BACKGROUND_LOCK_WAIT) else {

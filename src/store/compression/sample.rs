@@ -1,15 +1,23 @@
 //! Draws a sample of values from the store, and predicts from it what a dictionary would save.
+//!
+//! Each element of a database's large collections counts as an entry of its own. The elements of
+//! other collections are found through their keys.
 
 use std::collections::HashSet;
 use std::time::Duration;
 
-use super::codec::{BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, Encoder};
-use super::compressor::is_worthwhile;
+use super::codec::{BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, Encoder, STRING_BYTES_MAX};
+use super::compressor::{PLAIN_BYTES_MIN, goes_by_elements, is_worthwhile};
 use super::sweep::plain_bytes;
 use super::training::Values;
 use crate::db::Db;
 use crate::entry;
+use crate::index::hash_index::KeyHash;
 use crate::keyspace::Keyspace;
+use crate::value::ValueRef;
+use crate::value::compressed::Compressible;
+use crate::value::list::ListRef;
+use crate::value::listpack::Element;
 use larder_base::rng::Rng;
 
 /// Bytes of the values to train on.
@@ -46,9 +54,8 @@ pub(super) struct Sample {
     long_pieces: Values,
     long_plain_bytes: usize,
     long_compressed_bytes: usize,
-    /// The database and the hash of each key. A value that came up four times would look like a
-    /// common one.
-    keys: HashSet<(usize, u64)>,
+    /// A value that came up four times would look like a common one.
+    keys: HashSet<DrawnKey>,
     /// Entries of the store, and the number of draws from them.
     entries: u64,
     draws: u64,
@@ -56,11 +63,44 @@ pub(super) struct Sample {
     drawn_bytes: u64,
 }
 
-/// One database of one shard.
+/// Tells a drawn key or element from the others.
+#[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq)]
+struct DrawnKey {
+    db: usize,
+    hash: u64,
+}
+
+impl DrawnKey {
+    fn new(db: usize, key: KeyHash) -> Self {
+        Self { db, hash: key.hash }
+    }
+}
+
+/// Sums over drawn elements. The bytes are of those that may be compressed.
+#[derive(Default)]
+struct Drawn {
+    elements: u64,
+    plain_bytes: usize,
+    stored_bytes: u64,
+}
+
+/// One database of one shard, or one large collection in it.
 struct Part {
     shard: usize,
     db: usize,
+    collection: Option<KeyHash>,
     entries: u64,
+}
+
+/// The collection of a key that its database has noted as large, if its elements are long enough to
+/// be drawn by themselves.
+fn large_collection(db: &Db, key: KeyHash) -> Option<&dyn Compressible> {
+    let table = &db.table;
+    let handle = table.by_hash(key)?;
+    let collection = table.collection(handle)?.compressible()?;
+    let has_long_elements =
+        collection.plain_bytes() / PLAIN_BYTES_MIN >= collection.element_count();
+    (has_long_elements && !db.compressor.is_exempt(table.key(handle))).then_some(collection)
 }
 
 /// The bytes of values that a cache with this limit trains on. A limit of 0 is none.
@@ -97,8 +137,17 @@ impl Sample {
                 parts.push(Part {
                     shard,
                     db: number,
+                    collection: None,
                     entries: db.table.index.entries() as u64,
                 });
+                for &key in &db.compressor.large_keys {
+                    parts.extend(large_collection(db, key).map(|collection| Part {
+                        shard,
+                        db: number,
+                        collection: Some(key),
+                        entries: collection.element_count() as u64,
+                    }));
+                }
             }
         }
 
@@ -118,12 +167,96 @@ impl Sample {
                 parts.swap_remove(at);
                 continue;
             };
-            if let Some(db) = guard.existing_db(parts[at].db) {
-                sample.draw_step(db, parts[at].db, rng);
+            let part = &parts[at];
+            let Some(db) = guard.existing_db(part.db) else {
+                continue;
+            };
+            if let Some(key) = part.collection {
+                if let Some(collection) = large_collection(db, key) {
+                    sample.draw_from(collection, DrawnKey::new(part.db, key), rng);
+                }
+            } else {
+                sample.draw_step(db, part.db, rng);
             }
         }
 
         sample
+    }
+
+    /// As [`Self::draw`], from the elements of one collection.
+    pub(super) fn of_collection(
+        collection: &dyn Compressible,
+        training_bytes: usize,
+        rng: &mut Rng,
+    ) -> Self {
+        let mut sample = Self {
+            entries: collection.element_count() as u64,
+            ..Self::default()
+        };
+        for _ in 0..STEPS_MAX.min(collection.element_count()) {
+            if sample.training.bytes().len() < training_bytes {
+                sample.draw_from(collection, DrawnKey::default(), rng);
+            }
+        }
+        sample
+    }
+
+    /// Draws elements that count as entries.
+    fn draw_from(&mut self, collection: &dyn Compressible, key: DrawnKey, rng: &mut Rng) {
+        let draws = (0..DRAWS_PER_STEP).filter_map(|_| collection.random_element(rng));
+        let drawn = self.add_elements(key, draws);
+        self.draws += drawn.elements;
+        self.drawn_bytes += drawn.stored_bytes;
+    }
+
+    /// Adds elements with their numbers, until they have the bytes of a step.
+    fn add_elements<'a>(
+        &mut self,
+        key: DrawnKey,
+        elements: impl Iterator<Item = (u64, Element<'a>)>,
+    ) -> Drawn {
+        let mut drawn = Drawn::default();
+        for (number, element) in elements {
+            drawn.elements += 1;
+            if !(PLAIN_BYTES_MIN..=STRING_BYTES_MAX).contains(&element.len()) {
+                continue;
+            }
+
+            drawn.stored_bytes += match element {
+                Element::Compressed(compressed) => compressed.stored().len() as u64,
+                plain => plain.len() as u64,
+            };
+            let hash = key.hash ^ number;
+            if self.keys.insert(DrawnKey { hash, ..key }) {
+                element.with_bytes(|plain| self.add(plain));
+            }
+            drawn.plain_bytes += element.len();
+            if drawn.plain_bytes >= BYTES_PER_STEP {
+                break;
+            }
+        }
+        drawn
+    }
+
+    /// Adds some elements of a drawn key, which stand for all of them. Returns their plain bytes.
+    fn add_collection(&mut self, value: ValueRef<'_>, key: DrawnKey, rng: &mut Rng) -> usize {
+        let (drawn, count) = if let ValueRef::List(list @ ListRef::Packed(_)) = value {
+            let first = rng.below(list.len().saturating_sub(DRAWS_PER_STEP) as u64 + 1);
+            let elements = (first..).zip(list.iter_from(first as usize));
+            (
+                self.add_elements(key, elements.take(DRAWS_PER_STEP)),
+                list.len(),
+            )
+        } else if let Some(collection) = value.compressible() {
+            let count = collection.element_count();
+            let draws =
+                (0..count.min(DRAWS_PER_STEP)).filter_map(|_| collection.random_element(rng));
+            (self.add_elements(key, draws), count)
+        } else {
+            return 0;
+        };
+        self.drawn_bytes += drawn.stored_bytes * count as u64 / drawn.elements.max(1);
+        drawn.plain_bytes
     }
 
     fn draw_step(&mut self, db: &Db, number: usize, rng: &mut Rng) {
@@ -142,8 +275,23 @@ impl Sample {
                 && string.plain_bytes() > BLOCK_BYTES_MAX
             {
                 self.drawn_bytes += string.content().len() as u64;
-                if self.keys.insert((number, table.key_hash(handle).hash)) {
+                if self
+                    .keys
+                    .insert(DrawnKey::new(number, table.key_hash(handle)))
+                {
                     self.long_compressed_bytes += string.content().len();
+                }
+                continue;
+            }
+
+            if let Some(value) = table.collection(handle)
+                && goes_by_elements(value)
+            {
+                let key = table.key_hash(handle);
+                let is_part =
+                    db.compressor.large_keys.contains(&key) && large_collection(db, key).is_some();
+                if !is_part && !db.compressor.is_exempt(table.key(handle)) {
+                    bytes += self.add_collection(value, DrawnKey::new(number, key), rng);
                 }
                 continue;
             }
@@ -154,15 +302,15 @@ impl Sample {
                 continue;
             };
             let is_raw = entry::is_raw(table.arena.cell(handle)) && table.string(handle).is_some();
-            if !db
-                .compressor
-                .may_sample(table.key(handle), plain.len(), is_raw)
-            {
+            if !db.compressor.may_sample(table.key(handle), plain, is_raw) {
                 continue;
             }
 
             self.drawn_bytes += plain.len().saturating_sub(table.saved_bytes(handle)) as u64;
-            if self.keys.insert((number, table.key_hash(handle).hash)) {
+            if self
+                .keys
+                .insert(DrawnKey::new(number, table.key_hash(handle)))
+            {
                 self.add(plain);
             }
             bytes += plain.len();

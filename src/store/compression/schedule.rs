@@ -27,6 +27,14 @@ pub(crate) struct Written {
 }
 
 impl Written {
+    #[inline]
+    pub(super) fn add_value(&mut self, plain_bytes: usize, stored_bytes: usize, is_binary: bool) {
+        self.values += 1;
+        self.binary_values += u64::from(is_binary);
+        self.plain_bytes += plain_bytes as u64;
+        self.stored_bytes += stored_bytes as u64;
+    }
+
     /// The ratio, the mean length, and 1 plus the share of binary values. A change of the
     /// application changes one of them.
     fn measures(self) -> [f64; 3] {

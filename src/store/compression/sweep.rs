@@ -5,34 +5,33 @@
 //! A conversion changes only the form of an entry. Observers do not see it, and the entry keeps its
 //! place in the eviction queue.
 //!
-//! Edited hashes are plain. While there are some and memory is short, a sweep begins whenever a
-//! part of the memory has been written. As in the CLOCK algorithm, it spares a hash that was edited
-//! since the last one, and compresses the others. Edits that add memory run its slices.
+//! Edited hashes and new elements are plain. While there are some and memory is short, a sweep
+//! begins whenever a part of the memory has been written. As in the CLOCK algorithm, it spares a
+//! small hash that was edited since the last one. Edits that add memory run its slices. It stays at
+//! a large collection for as many slices as its elements need.
 //!
 //! A sweep also evicts damaged compressed values, after a reader has found one.
 
 use std::sync::atomic::Ordering;
 
 use super::codec::BLOCK_BYTES_MAX;
-use super::compressor::{SweepCursor, SweepScope, Unswept};
+use super::compressor::{SweepCursor, SweepScope, Unswept, goes_by_elements};
+use super::elements::{ElementConverter, PACE, VISIT_BYTES};
 use crate::db::Db;
 use crate::db::compress::NewCompressedValue;
 use crate::entry;
 use crate::key::Key;
 use crate::memory::arena::Handle;
 use crate::table::EntryTable;
-use crate::value::ValueRef;
 use crate::value::hash::{Hash, HashRef};
+use crate::value::list::ListRef;
+use crate::value::{Value, ValueRef};
 
 /// Plain bytes after which a slice ends. They take about 40 µs.
 const SLICE_BYTES: usize = 4096;
-/// An entry that needs no conversion counts as this many bytes.
-const VISIT_BYTES: usize = 16;
-/// The part of a database's memory that is written between two sweeps of its hashes. Up to twice as
-/// much is in edited hashes.
+/// The part of a database's memory that is written between two sweeps of its edits. Up to twice as
+/// much is plain because of them.
 pub(super) const TURNOVER_SHARE: usize = 16;
-/// The bytes that are swept for each byte of growth.
-const PACE: usize = 4;
 
 /// The plain bytes of an entry's string or hash. `None` if it has another type, is too long or is
 /// damaged.
@@ -51,7 +50,7 @@ pub(super) fn plain_bytes<'a>(
 }
 
 impl Db {
-    /// Sweeps in proportion to the memory that edits of hashes have added. Any entry may move.
+    /// Sweeps in proportion to the memory that edits have added. Any entry may move.
     #[inline]
     pub fn sweep_after_edit(&mut self) {
         if self.compressor.owed_bytes * PACE >= SLICE_BYTES {
@@ -61,12 +60,12 @@ impl Db {
 
     /// Converts one key out of turn. Its entry may move.
     pub(crate) fn convert_key(&mut self, key: &Key<'_>, may_grow: bool) {
-        let cursor = SweepCursor {
+        let mut cursor = SweepCursor {
             may_grow,
             ..SweepCursor::default()
         };
         if let Some(handle) = self.table.peek(key) {
-            Sweeper::new(self).convert(handle, cursor);
+            Sweeper::new(self).convert(handle, &mut cursor);
         }
     }
 
@@ -105,15 +104,10 @@ impl<'a> Sweeper<'a> {
 
     fn begin(&mut self, cursor: SweepCursor) {
         let compressor = &mut self.db.compressor;
-        let lacking_bytes = if cursor.scope == SweepScope::All {
-            0
-        } else {
-            compressor.unswept.lacking_bytes
-        };
-        compressor.unswept = Unswept {
-            lacking_bytes,
-            ..Unswept::default()
-        };
+        let before = std::mem::take(&mut compressor.unswept);
+        if cursor.scope == SweepScope::Edits {
+            compressor.unswept.lacking_bytes = before.lacking_bytes;
+        }
         compressor.sweep = Some(cursor);
     }
 
@@ -146,20 +140,24 @@ impl<'a> Sweeper<'a> {
             edited_bytes,
             added_bytes,
             futile_bytes,
-            ..
+            lacking_bytes,
+            has_outdated,
         } = self.db.compressor.unswept;
         if std::mem::take(self.db.table.compressed_values.has_unreadable.get_mut()) {
             self.begin(SweepCursor {
                 verifies: true,
                 ..SweepCursor::default()
             });
+        } else if has_outdated && lacking_bytes == 0 {
+            // With lacking bytes, a sweep begins as soon as there is room.
+            self.restart();
         } else if edited_bytes > 0
             && !self.db.compressor.has_room
             && added_bytes > self.db.used_bytes() / TURNOVER_SHARE + futile_bytes / PACE
             && self.db.compressor.is_on()
         {
             self.begin(SweepCursor {
-                scope: SweepScope::IdleHashes,
+                scope: SweepScope::Edits,
                 edited_bytes,
                 ..SweepCursor::default()
             });
@@ -200,12 +198,14 @@ impl<'a> Sweeper<'a> {
                 .next();
             *bytes += VISIT_BYTES;
             if let Some(handle) = next {
-                cursor.cell = handle.cell() + 1;
-                *bytes += self.convert(handle, cursor);
+                cursor.is_within &= cursor.cell == handle.cell();
+                *bytes += self.convert(handle, &mut cursor);
+                cursor.cell = handle.cell() + usize::from(!cursor.is_within);
             } else {
                 cursor = SweepCursor {
                     slab: cursor.slab + 1,
                     cell: 0,
+                    is_within: false,
                     ..cursor
                 };
             }
@@ -217,25 +217,29 @@ impl<'a> Sweeper<'a> {
     /// Converts an entry that defragmentation has moved, because the sweep may have passed its new
     /// slab. Returns the plain bytes that this has processed.
     pub(crate) fn follow_move(&mut self, handle: Handle) -> usize {
-        let cursor = self
-            .db
-            .compressor
-            .sweep
-            .filter(|cursor| cursor.scope == SweepScope::All);
-        cursor.map_or(0, |cursor| self.convert(handle, cursor))
+        let sweep = self.db.compressor.sweep;
+        let Some(mut cursor) = sweep.filter(|cursor| cursor.scope == SweepScope::All) else {
+            return 0;
+        };
+        cursor.is_within = false;
+        self.convert(handle, &mut cursor)
     }
 
     /// Gives an entry the form that a write would give it now. Returns the plain bytes that this
-    /// has processed.
-    fn convert(&mut self, handle: Handle, cursor: SweepCursor) -> usize {
+    /// has processed. The cursor is within the entry afterwards if elements are left.
+    fn convert(&mut self, handle: Handle, cursor: &mut SweepCursor) -> usize {
         let table = &self.db.table;
+        let was_within = std::mem::take(&mut cursor.is_within);
         match table.collection(handle) {
+            Some(value) if goes_by_elements(value) => {
+                self.convert_elements(handle, was_within, cursor)
+            }
             Some(ValueRef::Hash(hash)) => {
                 // The changes that a replica has yet to get are recorded in the table.
                 let is_in_use =
                     matches!(hash, HashRef::Table(fields) if fields.dirty_elements.is_tracked());
                 let is_edited = entry::is_raw(table.arena.cell(handle));
-                if is_in_use || is_edited && cursor.scope == SweepScope::IdleHashes {
+                if is_in_use || is_edited && cursor.scope == SweepScope::Edits {
                     if hash.may_flatten() {
                         self.db.compressor.unswept.edited_bytes +=
                             table.footprint(handle).min(BLOCK_BYTES_MAX);
@@ -246,10 +250,57 @@ impl<'a> Sweeper<'a> {
                 self.compress(handle, true)
             }
             Some(_) => 0,
-            None if cursor.scope == SweepScope::IdleHashes => 0,
-            None if table.compressed(handle).is_some() => self.renew(handle, cursor),
+            None if cursor.scope == SweepScope::Edits => 0,
+            None if table.compressed(handle).is_some() => self.renew(handle, *cursor),
             None => self.compress(handle, false),
         }
+    }
+
+    /// Converts a short list, or the next elements of a larger collection.
+    fn convert_elements(
+        &mut self,
+        handle: Handle,
+        was_within: bool,
+        cursor: &mut SweepCursor,
+    ) -> usize {
+        let Db {
+            table,
+            compressor,
+            eviction,
+            has_changed,
+            ..
+        } = &mut *self.db;
+        entry::clear_raw(table.arena.cell_mut(handle));
+        let mut converter = ElementConverter::new(compressor, table.key(handle));
+        converter.may_grow = cursor.may_grow;
+        converter.counts_writes = cursor.scope == SweepScope::Edits;
+
+        if let Some(ValueRef::List(ListRef::Packed(pack))) = table.collection(handle) {
+            let list = converter.short_list(pack);
+            let work_bytes = converter.work_bytes();
+            if let Some(list) = list {
+                // If the arena is full, the entry stays as it is.
+                _ = self.db.convert_to_collection(handle, Value::List(list));
+            }
+            return work_bytes;
+        }
+
+        let number = entry::object_number(table.arena.cell(handle));
+        let edited = table.objects.edit(number, |object| {
+            if let Some(collection) = object.value.compressible_mut() {
+                if !was_within {
+                    collection.restart_pass();
+                }
+                cursor.is_within = !converter.run(collection, SLICE_BYTES);
+            }
+        });
+        if let Some(((), before, after)) = edited
+            && before != after
+        {
+            *has_changed = true;
+            eviction.resized(&table.arena, handle, before, after);
+        }
+        converter.work_bytes()
     }
 
     /// Compresses a plain entry, if it shrinks.
@@ -346,7 +397,7 @@ impl<'a> Sweeper<'a> {
         } else if !is_hash {
             _ = self.db.convert_to_plain(handle, &plain, false);
         } else if let Some(hash) = Hash::from_flat(&plain) {
-            _ = self.db.convert_to_hash(handle, hash);
+            _ = self.db.convert_to_collection(handle, Value::Hash(hash));
         }
         plain_bytes
     }

@@ -21,6 +21,7 @@ use crate::entry::{HEADER_BYTES, INLINE_KEY_MAX};
 use crate::memory::arena::CELL_BYTES_MAX;
 use crate::memory::object::ObjectTable;
 use crate::value::Value;
+use crate::value::compressed::Totals;
 use crate::value::hash::Hash;
 
 const LENGTH_BITS: u32 = 17;
@@ -28,9 +29,6 @@ const DICTIONARY_BITS: u32 = 3;
 const IS_OBJECT: u32 = 1 << (LENGTH_BITS + DICTIONARY_BITS);
 const IS_HASH: u32 = IS_OBJECT << 1;
 const IS_LONG: u32 = IS_HASH << 1;
-/// A value counts as at least its plain length divided by this. That bounds the size of a snapshot,
-/// and of a copy for a replica.
-pub(crate) const RATIO_MAX: usize = 64;
 /// Dictionaries that a keyspace has at the same time.
 pub(super) const DICTIONARIES_MAX: usize = 1 << DICTIONARY_BITS;
 /// Longest content in the entry itself. It fits into a cell with any key, expiration and
@@ -262,14 +260,6 @@ impl Dictionaries {
     }
 }
 
-/// Sums over compressed values.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Totals {
-    pub(crate) values: u64,
-    pub(crate) plain_bytes: u64,
-    pub(crate) stored_bytes: u64,
-}
-
 impl Totals {
     /// Those of one head with its content.
     #[inline]
@@ -280,20 +270,6 @@ impl Totals {
             plain_bytes: head.plain_bytes as u64,
             stored_bytes: (BLOCK_HEADER_BYTES + content.len()) as u64,
         }
-    }
-
-    #[inline]
-    pub(super) fn add(&mut self, other: Self) {
-        self.values += other.values;
-        self.plain_bytes += other.plain_bytes;
-        self.stored_bytes += other.stored_bytes;
-    }
-
-    #[inline]
-    pub(super) fn subtract(&mut self, other: Self) {
-        self.values -= other.values;
-        self.plain_bytes -= other.plain_bytes;
-        self.stored_bytes -= other.stored_bytes;
     }
 }
 
@@ -310,7 +286,7 @@ pub(crate) struct Share {
 pub(crate) struct CompressedValues {
     dictionaries: [Option<Arc<Dictionary>>; DICTIONARIES_MAX],
     counts: [usize; DICTIONARIES_MAX],
-    pub(super) totals: Totals,
+    pub(crate) totals: Totals,
     /// A reader has found a damaged compressed value. Readers may share the lock, so they cannot
     /// remove it.
     pub(super) has_unreadable: AtomicBool,
@@ -336,13 +312,6 @@ impl CompressedValues {
             dictionary: head.dictionary,
             is_hash: head.is_hash,
         }
-    }
-
-    /// The memory that the values would take in addition if they were plain.
-    pub(crate) fn saved_bytes(&self) -> usize {
-        self.totals
-            .plain_bytes
-            .saturating_sub(self.totals.stored_bytes) as usize
     }
 
     /// Counts a new compressed value.

@@ -9,8 +9,8 @@
 //! An edit that empties the value removes the key. An edit that reports no change only counts as an
 //! access.
 //!
-//! An edit leaves a hash plain and flags it as `raw`, because more edits usually follow. A later
-//! sweep compresses it.
+//! An edit leaves a hash or the new elements of a list plain and flags the entry as `raw`, because
+//! more edits usually follow. A later sweep compresses them.
 
 use super::{Db, Found};
 use crate::entry::{self, EntryKind, Metadata};
@@ -175,11 +175,16 @@ impl Db {
         if !edited.changed || value.is_empty() {
             return Ok((edited.result, KeyOutcome::Untouched));
         }
+        // A new hash is usually complete, but the first job of a queue is usually taken at once.
+        let metadata = Metadata {
+            raw: T::TYPE == ValueType::List,
+            ..Metadata::default()
+        };
         self.put_collection(
             key,
             None,
             value.into_value(),
-            Metadata::default(),
+            metadata,
             self.write_at(now_ms),
         )?;
         Ok((edited.result, KeyOutcome::Created))
@@ -245,7 +250,7 @@ impl Db {
             return Ok((edited.result, KeyOutcome::Removed));
         }
 
-        let raw = T::TYPE == ValueType::Hash;
+        let raw = matches!(T::TYPE, ValueType::Hash | ValueType::List);
         let metadata = Metadata {
             expires_at_ms: self.expires_at_ms(found),
             raw,
@@ -331,9 +336,12 @@ impl Db {
         }
 
         self.touch(found, now_ms);
-        if is_hash {
+        if is_hash || T::TYPE == ValueType::List {
             entry::set_raw(self.table.arena.cell_mut(found.handle));
-            self.compressor.count_edit(before, after);
+            if after > before {
+                self.compressor.count_edit(before, after);
+                self.compressor.note_growth(key.hashed, before, after);
+            }
         }
 
         let part = if edited.preserves_watches {

@@ -11,9 +11,7 @@ use super::{Db, Found};
 use crate::attributes::AttributesBuf;
 use crate::compression::codec::{BLOCK_BYTES_MAX, ZstdBlock};
 use crate::compression::compressor::PLAIN_BYTES_MIN;
-use crate::compression::values::{
-    DetachedValue, Head, INLINE_CONTENT_MAX, RATIO_MAX, Share, Totals,
-};
+use crate::compression::values::{DetachedValue, Head, INLINE_CONTENT_MAX, Share};
 use crate::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata};
 use crate::key::Key;
 use crate::memory::arena::{ArenaFull, Handle};
@@ -21,7 +19,8 @@ use crate::memory::object::Object;
 use crate::observe::change::Cause;
 use crate::table::Belongings;
 use crate::value::Value;
-use crate::value::hash::{Hash, HashRef};
+use crate::value::compressed::{RATIO_MAX, Totals};
+use crate::value::hash::HashRef;
 
 /// A value that the current dictionary has compressed.
 pub(crate) struct NewCompressedValue {
@@ -323,10 +322,14 @@ impl Db {
         })
     }
 
-    /// As [`Self::convert_to_plain`], for a hash.
-    pub(crate) fn convert_to_hash(&mut self, handle: Handle, hash: Hash) -> Result<(), ArenaFull> {
+    /// As [`Self::convert_to_plain`], for a collection that replaces any form of itself.
+    pub(crate) fn convert_to_collection(
+        &mut self,
+        handle: Handle,
+        value: Value,
+    ) -> Result<(), ArenaFull> {
         self.convert(handle, |db, key, found, metadata| {
-            db.put_plain_collection(key, found, Value::Hash(hash), metadata, Write::Form)
+            db.put_plain_collection(key, found, value, metadata, Write::Form)
         })
     }
 

@@ -284,7 +284,7 @@ impl Db {
 
     /// As [`Db::used_bytes`], if no value were compressed.
     pub(crate) fn plain_bytes(&self) -> usize {
-        self.used_bytes() + self.table.compressed_values.saved_bytes()
+        self.used_bytes() + self.table.compressed_totals().saved_bytes()
     }
 
     /// Checks every invariant; for tests.

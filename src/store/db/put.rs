@@ -10,6 +10,7 @@ use super::{Db, ExpiryUpdate, Found, NewString};
 use crate::attributes::{Attributes, AttributesBuf};
 use crate::compression::DetachedValue;
 use crate::compression::codec::BLOCK_BYTES_MAX;
+use crate::compression::compressor::goes_by_elements;
 use crate::entry::{self, AccessStats, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata, Queue};
 use crate::expiry::hash_fields::next_field_expiry_ms;
 use crate::key::Key;
@@ -373,13 +374,13 @@ impl Db {
         )
     }
 
-    /// Stores a collection. A hash is compressed, unless it comes from an edit.
+    /// Stores a collection. A hash or list is compressed, unless it comes from an edit.
     #[inline]
     pub(super) fn put_collection(
         &mut self,
         key: &Key<'_>,
         found: Option<Found>,
-        value: Value,
+        mut value: Value,
         metadata: Metadata<'_>,
         write: Write,
     ) -> Result<(), ArenaFull> {
@@ -387,19 +388,26 @@ impl Db {
             attributes: Attributes::default(),
             ..metadata
         };
+        if !matches!(value, Value::Hash(_) | Value::List(_)) {
+            return self.put_plain_collection(key, found, value, metadata, write);
+        }
 
-        if let Value::Hash(hash) = &value
-            && self.compressor.concerns(BLOCK_BYTES_MAX)
-        {
-            if metadata.raw {
+        if self.compressor.concerns(BLOCK_BYTES_MAX) {
+            let mut is_left_plain = metadata.raw;
+            if !is_left_plain && goes_by_elements(value.as_ref()) {
+                is_left_plain = !self.convert_elements(key, &mut value);
+            }
+
+            if is_left_plain {
                 let before = found.map_or(0, |found| self.table.footprint(found.handle));
                 let bytes = value.packed().map_or_else(
                     || value.heap_bytes(),
                     |(_, packed)| packed.len() + key.bytes.len(),
                 );
                 self.compressor.count_edit(before, bytes);
-            } else if let Some(result) =
-                self.put_compressed_hash(key, found, hash.as_ref(), metadata, write)
+            } else if let Value::Hash(hash) = &value
+                && let Some(result) =
+                    self.put_compressed_hash(key, found, hash.as_ref(), metadata, write)
             {
                 return result;
             }
@@ -423,7 +431,13 @@ impl Db {
             {
                 encoding
             }
-            _ => return self.put_object(key, found, value.without_slack(), metadata, write),
+            _ => {
+                if let Some(collection) = value.as_ref().compressible() {
+                    self.compressor
+                        .note_growth(key.hashed, 0, collection.plain_bytes());
+                }
+                return self.put_object(key, found, value.without_slack(), metadata, write);
+            }
         };
 
         let mut payload = value

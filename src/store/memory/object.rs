@@ -4,6 +4,9 @@
 use crate::cpu;
 use crate::memory::size_class::{allocated_bytes, size_class};
 use crate::value::Value;
+use crate::value::compressed::{Compressible, Totals};
+use crate::value::hash::Hash;
+use crate::value::list::List;
 use crate::value::relocator::{Paused, Relocator};
 
 /// The table counts the memory of longer strings, which are never compressed.
@@ -30,15 +33,6 @@ impl Object {
         }
     }
 
-    /// The memory of a string that is too long for compression; 0 for any other object.
-    #[inline]
-    fn too_long_bytes(&self) -> usize {
-        match &self.value {
-            Value::Str(bytes) if bytes.len() > COMPRESSIBLE_BYTES_MAX => self.heap_bytes(),
-            _ => 0,
-        }
-    }
-
     /// Moves key and value to new memory.
     pub(crate) fn relocate(&mut self, relocator: &mut Relocator<'_>) -> Result<(), Paused> {
         if let Some(key) = &mut self.key {
@@ -57,6 +51,40 @@ impl Object {
                 relocator.boxed(stream, Box::default);
                 stream.relocate(relocator)
             }
+        }
+    }
+}
+
+/// What the objects of a table mean for compression.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CompressionSums {
+    /// The memory of the strings that are too long for it.
+    pub(crate) too_long_bytes: usize,
+    /// The compressed elements of lists and hashes.
+    pub(crate) elements: Totals,
+}
+
+impl CompressionSums {
+    /// Adds or subtracts the share of an object. Most objects have none.
+    #[inline(always)]
+    fn count(&mut self, object: &Object, is_added: bool) {
+        let compressed = match &object.value {
+            Value::List(List::Chunks(chunks)) => chunks.compressed(),
+            Value::Hash(Hash::Table(table)) => table.compressed(),
+            Value::Str(bytes) if bytes.len() > COMPRESSIBLE_BYTES_MAX => {
+                if is_added {
+                    self.too_long_bytes += object.heap_bytes();
+                } else {
+                    self.too_long_bytes -= object.heap_bytes();
+                }
+                return;
+            }
+            _ => return,
+        };
+        match (compressed.is_used(), is_added) {
+            (false, _) => {}
+            (true, true) => self.elements.add(compressed.totals()),
+            (true, false) => self.elements.subtract(compressed.totals()),
         }
     }
 }
@@ -149,8 +177,7 @@ pub(crate) struct ObjectTable {
     next_number: u32,
     /// Heap memory of the objects and the pages.
     bytes: usize,
-    /// The part of that in strings that are too long for compression.
-    too_long_bytes: usize,
+    pub(crate) sums: CompressionSums,
 }
 
 impl ObjectTable {
@@ -159,15 +186,10 @@ impl ObjectTable {
         self.bytes
     }
 
-    /// The part of [`Self::bytes`] in strings that are too long for compression.
-    pub(crate) fn too_long_bytes(&self) -> usize {
-        self.too_long_bytes
-    }
-
     /// Stores an object and returns its number.
     pub(crate) fn insert(&mut self, object: Object) -> u32 {
         self.bytes += object.heap_bytes();
-        self.too_long_bytes += object.too_long_bytes();
+        self.sums.count(&object, true);
         let number = match self.vacant.pop() {
             Some(number) => number,
             None => {
@@ -199,7 +221,7 @@ impl ObjectTable {
             self.bytes -= std::mem::take(page).heap_bytes();
         }
         self.bytes -= object.heap_bytes();
-        self.too_long_bytes -= object.too_long_bytes();
+        self.sums.count(&object, false);
         self.vacant.push(number);
         Some(object)
     }
@@ -215,9 +237,9 @@ impl ObjectTable {
         let page = self.pages.get_mut(number as usize / PAGE_OBJECTS)?;
         let object = page.place_mut(number)?.as_mut()?;
         let before = object.heap_bytes();
-        self.too_long_bytes -= object.too_long_bytes();
+        self.sums.count(object, false);
         let result = edit(object);
-        self.too_long_bytes += object.too_long_bytes();
+        self.sums.count(object, true);
         let after = object.heap_bytes();
         self.bytes = self.bytes + after - before;
         Some((result, before, after))
@@ -278,8 +300,11 @@ impl ObjectTable {
             (held.len(), self.next_number as usize - self.vacant.len()),
             (entries, entries)
         );
-        let too_long_bytes: usize = held.iter().map(|object| object.too_long_bytes()).sum();
-        assert_eq!(too_long_bytes, self.too_long_bytes);
+        let mut sums = CompressionSums::default();
+        for object in &held {
+            sums.count(object, true);
+        }
+        assert_eq!(sums, self.sums);
         let page_bytes: usize = self.pages.iter().map(Page::heap_bytes).sum();
         assert_eq!(
             held.iter().map(|object| object.heap_bytes()).sum::<usize>() + page_bytes,

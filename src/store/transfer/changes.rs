@@ -95,7 +95,7 @@ impl LogWriter<'_> {
         // A string is shared with the changeset, so its length costs no time.
         if let Some(value) = self.encoder.table.object_value(handle)
             && !matches!(value, Value::Str(_))
-            && value.heap_bytes() >= LONG_VALUE_BYTES
+            && value.plain_bytes() >= LONG_VALUE_BYTES
         {
             self.log.seal_cost = self.log.seal_cost.max(cost);
         }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::{Attributes, AttributesBuf, Freshness};
+use crate::compression::elements::{Arrival, ArrivingKey};
 use crate::compression::{DetachedValue, Dictionary};
 use crate::db::put::NewValue;
 use crate::db::{Db, Found};
@@ -129,6 +130,7 @@ pub struct IncomingSlots {
 struct PartialCollection {
     key: Box<[u8]>,
     value: Value,
+    arrival: Arrival,
 }
 
 /// An entry of which some parts have arrived.
@@ -584,29 +586,40 @@ impl IncomingSlots {
             return Err(ApplyError::OutOfSequence);
         }
 
-        let earlier = earlier.map(|partial| partial.value);
+        let (earlier, arrival) = earlier
+            .map(|partial| (partial.value, partial.arrival))
+            .unzip();
         let value = rdb::append_part(earlier, part, &Thresholds::default(), self.clock_offset_ms);
-        let value = value.ok_or(RecordError::Unknown)?;
+        let mut partial = PartialCollection {
+            key: key.bytes.into(),
+            value: value.ok_or(RecordError::Unknown)?,
+            arrival: arrival.unwrap_or_default(),
+        };
+        if let Some(collection) = partial.value.compressible_mut() {
+            let arriving = ArrivingKey {
+                keyspace,
+                db: ONLY_DB,
+                name: key.bytes,
+            };
+            partial.arrival.follow(arriving, collection);
+        }
 
         // Memory of an incomplete collection is counted nowhere else.
         self.make_room(
             keyspace,
             key.shard,
-            key.bytes.len() + value.heap_bytes() + ENTRY_OVERHEAD_BYTES,
+            key.bytes.len() + partial.value.heap_bytes() + ENTRY_OVERHEAD_BYTES,
         )?;
 
         if !is_last {
-            self.partial_collection = Some(PartialCollection {
-                key: key.bytes.into(),
-                value,
-            });
+            self.partial_collection = Some(partial);
             return Ok(());
         }
 
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
         self.hidden_key(shard.db(ONLY_DB), key)?
-            .put(non_empty_collection(meta, value), now_ms)?;
+            .put(non_empty_collection(meta, partial.value), now_ms)?;
         self.release(shard);
         Ok(())
     }

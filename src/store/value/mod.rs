@@ -11,6 +11,7 @@
 //! hll                            HyperLogLogs, which are strings
 //! listpack  intset               packed encodings
 //! hash_table  small_bytes        building blocks of large collections
+//! compressed                     compressed elements of lists and hashes
 //! dirty_elements                 elements changed since another node received them
 //! relocator                      moves values to new memory, against fragmentation
 //! digest                         digests of values
@@ -20,6 +21,7 @@
 //! To add a type, create its module, implement [`Collection`] there and add a line to `types!`
 //! below.
 
+pub mod compressed;
 pub mod digest;
 pub(crate) mod dirty_elements;
 pub mod hash;
@@ -40,6 +42,7 @@ use std::fmt::Debug;
 use bytes::Bytes;
 
 use crate::memory::size_class::allocated_bytes;
+use crate::value::compressed::Compressible;
 use crate::value::dirty_elements::{DirtyElements, Tracker, TrackerId};
 
 /// The expiration of a key or hash field whose value is replaced.
@@ -409,7 +412,41 @@ types! {
     Set: set::Set;
 }
 
+impl<'a> ValueRef<'a> {
+    /// The value, if its elements can be compressed one by one.
+    #[inline]
+    pub(crate) fn compressible(self) -> Option<&'a dyn Compressible> {
+        match self {
+            Self::List(list) => list.compressible(),
+            Self::Hash(hash::HashRef::Table(table)) => Some(table),
+            _ => None,
+        }
+    }
+
+    /// The memory that the value would take in addition if all elements were plain.
+    pub(crate) fn saved_bytes(self) -> usize {
+        let collection = self.compressible();
+        collection.map_or(0, |collection| {
+            collection.compressed().totals().saved_bytes()
+        })
+    }
+}
+
 impl Value {
+    /// As [`ValueRef::compressible`], for a conversion.
+    pub fn compressible_mut(&mut self) -> Option<&mut dyn Compressible> {
+        match self {
+            Self::List(list::List::Chunks(chunks)) => Some(&mut **chunks),
+            Self::Hash(hash::Hash::Table(table)) => Some(&mut **table),
+            _ => None,
+        }
+    }
+
+    /// Heap memory if all elements were plain. A copy or a file has about this size.
+    pub(crate) fn plain_bytes(&self) -> usize {
+        self.heap_bytes() + self.as_ref().saved_bytes()
+    }
+
     /// The set that records changed elements, for large sets, hashes and sorted sets.
     fn dirty_elements(&mut self) -> Option<&mut DirtyElements> {
         match self {

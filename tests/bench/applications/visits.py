@@ -5,7 +5,9 @@ of `texts` as the content if the application has any. Each call has a new number
 """
 import http.client
 import json
+import pathlib
 
+import installation
 import sites
 import workloads
 from deployments import wait_until
@@ -115,4 +117,35 @@ class Sidekiq(QueuedJobs, workloads.Sidekiq):
     title = "Sidekiq's jobs"
 
 
-APPLICATIONS = [MediaWiki, Cacheops, SpringSession, PhpSessions, RevokedTokens, RQ, Celery, Sidekiq]
+class StoredTexts(Visited, workloads.Workload):
+    """A library for language models. Each has its own environment, because they need different versions of redis-py."""
+
+    database = 1
+
+    def prepare(self):
+        python = installation.own_python(self.name, self.packages)
+        self.start_caller(python, pathlib.Path(__file__).with_name(self.script))
+        wait_until(f"{self.name} stores a text", lambda: self.request(0))
+
+    def request(self, number):
+        return self.store(number, iter([workloads.NEW_TEXT]))
+
+    def store(self, number, texts):
+        return self.call(number, *next(texts).split())
+
+
+class AgentSessions(StoredTexts):
+    name = "openai-agents"
+    title = "sessions of the OpenAI Agents SDK"
+    packages = ["openai-agents==0.30.0", "redis==8.2.1"]
+    script = "agent_sessions.py"
+
+
+class DocumentStore(StoredTexts):
+    name = "LlamaIndex"
+    title = "LlamaIndex's document store"
+    packages = ["llama-index-core==0.14.26", "llama-index-storage-docstore-redis==0.6.0", "redis==5.3.1"]
+    script = "document_store.py"
+
+
+APPLICATIONS = [MediaWiki, Cacheops, SpringSession, PhpSessions, RevokedTokens, RQ, Celery, Sidekiq, AgentSessions, DocumentStore]

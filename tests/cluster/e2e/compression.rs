@@ -7,7 +7,7 @@ use std::ops::Range;
 use support::client::Client;
 use support::cluster::{Cluster, SHORT_TIMEOUT};
 use support::compression::NEVER;
-use support::documents::{FEW, Kind, SMALL_LIMIT_BYTES, TOO_MANY, count, info};
+use support::documents::{FEW, Kind, SMALL_LIMIT_BYTES, Shape, TOO_MANY, count, info};
 use support::frame::Frame;
 use support::server::steady;
 
@@ -366,4 +366,53 @@ fn edits_of_hashes_that_fit_compressed_are_not_refused_in_a_database() {
     let edited = Kind::Order.call_each(&mut client, 0..count, "HSET", &["time", "0"]);
     assert_eq!(edited.iter().filter(|reply| reply.is_error()).count(), 0);
     assert_eq!(Kind::Order.verify_hashes(&mut client, 0..count), count);
+}
+
+#[test]
+fn a_collection_of_several_times_the_limit_survives_a_failover_and_a_refill() {
+    const ELEMENTS: usize = 40_000;
+    for shape in [Shape::OneList, Shape::OneHash] {
+        let own = [
+            "--maxmemory",
+            "8mb",
+            "--maxmemory-policy",
+            "noeviction",
+            "--dir",
+            "{dir}",
+        ];
+        let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &own].concat());
+        cluster.wait_ok();
+        let key = Kind::Order.key(0);
+        let owner = |cluster: &Cluster| {
+            let mut nodes = cluster.running().into_iter();
+            nodes.find(|node| !cluster.connect(*node).cmd(&["TYPE", &key]).is_error())
+        };
+        let first = owner(&cluster).expect("the key has a primary");
+        // So small a replica has no room for what arrives during its first training, and would ask
+        // for a refusal. A node that starts again has the default.
+        for node in cluster.running() {
+            cluster
+                .connect(node)
+                .check("CONFIG SET compression yes", "OK");
+        }
+        shape.write(&mut cluster.connect(first), Kind::Order, 0..FEW);
+        cluster.wait("both copies are compressed", || {
+            let nodes = cluster.running().into_iter();
+            let counts = nodes.map(|node| count(&mut cluster.connect(node), "compressed_values"));
+            counts.filter(|values| *values > 0).count() == 2
+        });
+        shape.write(&mut cluster.connect(first), Kind::Order, FEW..ELEMENTS);
+
+        // The replica takes over, and refills the other node. That takes over next.
+        for _ in 0..2 {
+            cluster.wait_ok();
+            let victim = owner(&cluster).expect("the key has a primary");
+            cluster.kill(victim);
+            cluster.wait("a replica takes over", || owner(&cluster).is_some());
+            cluster.run(victim, 3);
+        }
+        cluster.wait_ok();
+        let last = owner(&cluster).expect("the key has a primary");
+        shape.drain(&mut cluster.connect(last), Kind::Order, 0..ELEMENTS);
+    }
 }

@@ -4,6 +4,7 @@ mod acl;
 mod changesets;
 mod configuration;
 mod dump;
+mod elements;
 mod move_records;
 mod peer;
 mod rdb_file;
@@ -29,6 +30,7 @@ pub const ALL: &[Target] = &[
     ("move_records", move_records::run),
     ("changesets", changesets::run),
     ("stored_bytes", stored_bytes::run),
+    ("elements", elements::run),
     ("reply", reply::run),
     ("voters", voters::run),
     ("dump", dump::run),

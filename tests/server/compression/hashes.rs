@@ -215,17 +215,14 @@ fn hashes_that_outgrow_compression_keep_to_the_limit() {
 #[test]
 fn a_script_that_gives_fields_a_ttl_ends_at_the_ceiling() {
     const SCRIPT: &str =
-        "for i = 0, 999 do redis.call('HGETEX', 'page:' .. i, 'EX', 100, 'FIELDS', 1, 'f') end";
+        "for i = 0, 999 do redis.call('HGETEX', 'page:' .. i, 'EX', 100, 'FIELDS', 1, ARGV[1]) end";
     let server = Server::start(SMALL_SERVER);
     let mut client = server.connect();
-    Kind::Page.call_each(
-        &mut client,
-        0..1000,
-        "HSET",
-        &["f", &Kind::Page.value(0).repeat(100)],
-    );
+    // A hash with a TTL has only its values compressed, so the long text is a field's name.
+    let field = Kind::Page.value(0).repeat(100);
+    Kind::Page.call_each(&mut client, 0..1000, "HSET", &[&field, "value"]);
     wait_until_compressed(&mut client, 1000);
-    let reply = client.cmd(&["EVAL", SCRIPT, "0"]).to_string();
+    let reply = client.cmd(&["EVAL", SCRIPT, "0", &field]).to_string();
     assert!(reply.contains("OOM"), "{reply}");
 }
 

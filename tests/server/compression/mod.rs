@@ -1,6 +1,7 @@
 //! Compression on one server: when it begins, how much more fits, what turns it off, and what sizes
 //! reveal.
 
+mod elements;
 mod hashes;
 mod long_strings;
 mod room;
@@ -141,10 +142,12 @@ fn pinned_keys_are_refused_only_if_they_do_not_fit_compressed() {
     }
     assert_eq!(Kind::Order.verify(&mut client, 0..keys), keys);
 
-    // Lists do not shrink.
-    let element = "e".repeat(ELEMENT_BYTES);
-    let pushes = SMALL_LIMIT_BYTES * 5 / 8 / ELEMENT_BYTES;
-    let mut replies = (0..pushes).map(|_| client.cmd(&["RPUSH", "order:queue", &element]));
+    // Sets do not shrink.
+    let members = SMALL_LIMIT_BYTES * 5 / 8 / ELEMENT_BYTES;
+    let mut replies = (0..members).map(|number| {
+        let member = format!("{number:0>ELEMENT_BYTES$}");
+        client.cmd(&["SADD", "order:set", &member])
+    });
     let refusal = replies
         .find(|reply| reply.is_error())
         .expect("the share is used up")

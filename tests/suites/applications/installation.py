@@ -62,6 +62,18 @@ def install(only_python=False):
         shutil.copy(HERE / name, INSTALLED)
 
 
+def own_python(name, packages):
+    """Returns the Python of an environment with only these packages, and installs it at its first use."""
+    folder = INSTALLED / name
+    python, record = folder / "bin/python", folder / "packages.txt"
+    if not record.exists() or record.read_text().split() != packages:
+        print(f"== installing {name}", file=sys.stderr)
+        venv.create(folder, clear=True, with_pip=True)
+        step(python, "-m", "pip", "--disable-pip-version-check", "install", *packages)
+        record.write_text("\n".join(packages))
+    return python
+
+
 def step(*words):
     done = subprocess.run(words, cwd=INSTALLED, stdout=subprocess.PIPE, text=True)
     if done.returncode:

@@ -109,11 +109,11 @@ impl Scale {
         else {
             return self.skip("a type that Larder lacks");
         };
-        let plain_bytes = match &value {
-            Value::Str(string) => string.len(),
-            collection => collection.heap_bytes(),
+        let is_too_long = match &value {
+            Value::Str(string) => string.len() > STRING_BYTES_MAX,
+            Value::List(_) | Value::Hash(_) => false,
+            collection => collection.heap_bytes() > STRING_BYTES_MAX,
         };
-        let is_too_long = plain_bytes > STRING_BYTES_MAX;
 
         let meta = KeyMeta {
             expires_at_ms: fetched.expires_at_ms,

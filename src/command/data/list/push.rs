@@ -101,6 +101,7 @@ fn push(cx: &mut Cx<'_>, args: Args<'_>, end: ListEnd, create: CreateMissing) ->
         cx.reply.integer(0);
         return Ok(());
     };
+    cx.data.db(&key).sweep_after_edit();
     cx.data.dirty += elements.len() as u64;
     cx.data.notify(EventClass::List, push_event(end), key.bytes);
     cx.reply.integer(length as i64);

@@ -16,7 +16,7 @@ pub(crate) enum TextRef<'a> {
     Bytes(&'a [u8]),
     /// The text of an integer, and its length.
     Number([u8; INTEGER_TEXT_MAX], u8),
-    /// A compressed string.
+    /// A compressed string or element.
     Expanded(Box<[u8]>),
 }
 
@@ -36,6 +36,7 @@ impl<'a> From<Element<'a>> for TextRef<'a> {
     fn from(element: Element<'a>) -> Self {
         match element {
             Element::Bytes(bytes) => Self::Bytes(bytes),
+            Element::Compressed(_) => Self::Expanded(element.to_vec().into()),
             Element::Int(value) => {
                 let mut number = IntegerText::new();
                 let text = number.format(value);

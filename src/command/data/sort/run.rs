@@ -14,6 +14,7 @@ use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 use larder_store::key::Key;
 use larder_store::value::list::{List, ListEnd};
+use larder_store::value::listpack::Element;
 use larder_store::value::{Thresholds, Value, ValueRef};
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -123,9 +124,7 @@ fn sort_elements<'d>(
     lookups: &mut Lookups,
     mut room_bytes: usize,
 ) -> Result<Vec<SortItem<'d>>, Error> {
-    const ELEMENT_BYTES: usize = size_of::<TextRef<'_>>() + 2 * size_of::<SortItem<'_>>();
-    let elements = load(value, options, room_bytes / ELEMENT_BYTES)?;
-    room_bytes -= elements.len() * ELEMENT_BYTES;
+    let elements = load(value, options, &mut room_bytes)?;
 
     let mut items = Vec::with_capacity(elements.len());
     if options.as_stored {
@@ -142,9 +141,7 @@ fn sort_elements<'d>(
         match weight_of(data, &element, options, lookups) {
             Ok(weight) => {
                 if let SortWeight::Text(Some(TextRef::Expanded(text))) = &weight {
-                    room_bytes = room_bytes
-                        .checked_sub(text.len())
-                        .ok_or(growth::NO_ROOM_TO_WORK)?;
+                    take_room(&mut room_bytes, text.len())?;
                 }
                 items.push(SortItem { element, weight });
             }
@@ -180,41 +177,47 @@ fn sort_elements<'d>(
     Ok(items)
 }
 
+/// Takes temporary memory from what is left for this command.
+fn take_room(room_bytes: &mut usize, bytes: usize) -> Result<(), Error> {
+    *room_bytes = room_bytes
+        .checked_sub(bytes)
+        .ok_or(growth::NO_ROOM_TO_WORK)?;
+    Ok(())
+}
+
 /// Loads the elements to sort, or only the requested ones if their order is already given.
+/// Their memory is taken from `room_bytes`.
 fn load<'d>(
     value: ValueRef<'d>,
     options: &SortOptions<'_>,
-    elements_max: usize,
+    room_bytes: &mut usize,
 ) -> Result<Vec<TextRef<'d>>, Error> {
-    let requested = |len| {
+    const ELEMENT_BYTES: usize = size_of::<TextRef<'_>>() + 2 * size_of::<SortItem<'_>>();
+    let mut requested = |len| {
         let range = if options.as_stored {
             resolve_limit(options.limit, len)
         } else {
             0..len
         };
-        if range.len() > elements_max {
-            Err(growth::NO_ROOM_TO_WORK)
-        } else {
-            Ok(range)
-        }
+        take_room(room_bytes, range.len() * ELEMENT_BYTES).map(|()| range)
     };
 
     let is_reverse = options.as_stored && options.descending;
     Ok(match value {
         ValueRef::List(list) => {
             let range = requested(list.len())?;
+            let text_of = |element| {
+                if let Element::Compressed(_) = element {
+                    take_room(room_bytes, element.len())?;
+                }
+                Ok(TextRef::from(element))
+            };
             if is_reverse {
-                list.iter()
-                    .rev()
-                    .skip(range.start)
-                    .take(range.len())
-                    .map(TextRef::from)
-                    .collect()
+                let elements = list.iter().rev().skip(range.start).take(range.len());
+                elements.map(text_of).collect::<Result<_, Error>>()?
             } else {
-                list.iter_from(range.start)
-                    .take(range.len())
-                    .map(TextRef::from)
-                    .collect()
+                let elements = list.iter_from(range.start).take(range.len());
+                elements.map(text_of).collect::<Result<_, Error>>()?
             }
         }
         ValueRef::Set(set) => {

@@ -1,6 +1,7 @@
 //! Tests of compression within one keyspace. The model of the store and the random tests of
 //! transfers compress, too.
 
+pub(crate) mod elements;
 mod offers;
 
 use std::sync::Arc;

@@ -18,9 +18,19 @@ const TABLE: u8 = 1;
 const FIELDS_MAX: usize = 32;
 
 impl HashRef<'_> {
-    /// Whether it has neither field TTLs nor too many fields.
+    /// Whether it has neither field TTLs, nor too many fields, nor values that are compressed by
+    /// themselves.
     pub(crate) fn may_flatten(self) -> bool {
-        self.next_expiry_ms().is_none() && self.len(0) <= FIELDS_MAX
+        let is_converted =
+            matches!(self, Self::Table(table) if table.compressed.totals().values > 0);
+        !is_converted && self.next_expiry_ms().is_none() && self.len(0) <= FIELDS_MAX
+    }
+
+    /// Whether it has a flat form of at most `max_bytes`.
+    pub(crate) fn is_flat_within(self, max_bytes: usize) -> bool {
+        // A table takes more memory for a field than the flat form does.
+        matches!(self, Self::Table(table) if table.heap_bytes() <= max_bytes && self.may_flatten())
+            || self.may_flatten() && self.flatten(max_bytes, &mut Vec::new())
     }
 
     /// Replaces `out` with the flat form. Returns false if that exceeds `max_bytes`, or the hash
@@ -46,7 +56,7 @@ impl HashRef<'_> {
             Self::WithTtl(_) => false,
             Self::Table(table) => table
                 .iter()
-                .all(|field| put(field.name) && put(field.value)),
+                .all(|field| put(field.name) && field.value.with_bytes(&mut put)),
         }
     }
 }

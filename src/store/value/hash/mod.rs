@@ -476,7 +476,7 @@ impl<'a> HashRef<'a> {
             }
             Self::Table(table) => {
                 let field = table.get(name).filter(|field| !field.is_expired(now_ms))?;
-                Some(Element::Bytes(field.value))
+                Some(field.value)
             }
         }
     }
@@ -534,11 +534,7 @@ impl<'a> HashRef<'a> {
             }
             Self::Table(table) => {
                 for field in table.iter() {
-                    each(
-                        Element::Bytes(field.name),
-                        Element::Bytes(field.value),
-                        field.expires_at_ms,
-                    );
+                    each(Element::Bytes(field.name), field.value, field.expires_at_ms);
                 }
             }
         }
@@ -560,7 +556,7 @@ impl<'a> HashRef<'a> {
             }
             Self::Table(table) => {
                 let field = table.random(rng, now_ms)?;
-                Some((Element::Bytes(field.name), Element::Bytes(field.value)))
+                Some((Element::Bytes(field.name), field.value))
             }
         }
     }
@@ -585,7 +581,7 @@ impl<'a> HashRef<'a> {
                     return;
                 };
                 if seen.insert(element_hash(field.name)) {
-                    each(Element::Bytes(field.name), Element::Bytes(field.value));
+                    each(Element::Bytes(field.name), field.value);
                 }
             }
             return;
@@ -619,7 +615,7 @@ impl<'a> HashRef<'a> {
                 0
             }
             Self::Table(table) => table.scan(cursor, count, now_ms, |field| {
-                emit(Element::Bytes(field.name), Element::Bytes(field.value));
+                emit(Element::Bytes(field.name), field.value);
             }),
         }
     }
@@ -639,11 +635,7 @@ impl<'a> HashRef<'a> {
             }
             // At time 0 no field has expired, so the table returns all.
             Self::Table(table) => table.scan(cursor, count, 0, |field| {
-                emit(
-                    Element::Bytes(field.name),
-                    Element::Bytes(field.value),
-                    field.expires_at_ms,
-                );
+                emit(Element::Bytes(field.name), field.value, field.expires_at_ms);
             }),
         }
     }
@@ -718,6 +710,7 @@ fn is_valid(bytes: &[u8], with_ttl: bool) -> bool {
             ))
 }
 
+mod convert;
 mod flat;
 mod table;
 #[cfg(test)]

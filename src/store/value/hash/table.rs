@@ -5,7 +5,8 @@
 //! single one otherwise. Its layout:
 //!
 //! ```text
-//! head    1 to 5 bytes, 7 bits each, lowest first: 2 × length of the field, + 1 if the field has a TTL
+//! head    1 to 5 bytes, 7 bits each, lowest first: 4 × length of the field,
+//!         + 1 if the field has a TTL, + 2 if the value is compressed
 //! expiry  8 bytes, little-endian Unix ms; only with a TTL
 //! field
 //! value
@@ -17,8 +18,10 @@
 use std::collections::BTreeSet;
 
 use crate::memory::size_class::size_class;
+use crate::value::compressed::{CompressedElements, Converter, NewForm};
 use crate::value::dirty_elements::DirtyElements;
 use crate::value::hash_table::{ElementTable, element_hash};
+use crate::value::listpack::Element;
 use crate::value::relocator::{Paused, Relocator};
 use crate::value::small_bytes::SmallBytes;
 use larder_base::rng::Rng;
@@ -34,12 +37,16 @@ const RANDOM_TRIES: usize = 64;
 const EXPIRY_WIDTH: usize = size_of::<u64>();
 /// Longest head: the length of a field takes 30 bits.
 const HEAD_MAX: usize = 5;
+/// The flags in the low bits of a head.
+const HAS_TTL: u8 = 1;
+const IS_COMPRESSED: u8 = 2;
+const FLAG_BITS: u32 = 2;
 
 /// A field of a hash, borrowed from its record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub struct Field<'a> {
     pub name: &'a [u8],
-    pub value: &'a [u8],
+    pub value: Element<'a>,
     pub expires_at_ms: Option<u64>,
 }
 
@@ -56,9 +63,10 @@ impl Field<'_> {
 struct FieldRecord(SmallBytes);
 
 impl FieldRecord {
-    fn new(field: Field<'_>) -> Self {
+    /// A record with a plain value.
+    fn new(name: &[u8], value: &[u8], expires_at_ms: Option<u64>) -> Self {
         let mut head = [0; HEAD_MAX];
-        let mut rest = (field.name.len() as u64) << 1 | u64::from(field.expires_at_ms.is_some());
+        let mut rest = (name.len() as u64) << FLAG_BITS | u64::from(expires_at_ms.is_some());
         let mut len = 0;
         for byte in &mut head {
             *byte = rest as u8 & 0x7f;
@@ -69,18 +77,13 @@ impl FieldRecord {
             }
             *byte |= 0x80;
         }
-        let expiry = field.expires_at_ms.unwrap_or(0).to_le_bytes();
-        let expiry = if field.expires_at_ms.is_some() {
+        let expiry = expires_at_ms.unwrap_or(0).to_le_bytes();
+        let expiry = if expires_at_ms.is_some() {
             &expiry[..]
         } else {
             &[]
         };
-        Self(SmallBytes::concat(&[
-            &head[..len],
-            expiry,
-            field.name,
-            field.value,
-        ]))
+        Self(SmallBytes::concat(&[&head[..len], expiry, name, value]))
     }
 
     /// Returns the length of the field's name, whether it has a TTL, and the offset behind the
@@ -91,7 +94,7 @@ impl FieldRecord {
         for (at, &byte) in self.0.iter().take(HEAD_MAX).enumerate() {
             head |= usize::from(byte & 0x7f) << (7 * at);
             if byte < 0x80 {
-                return (head >> 1, head & 1 == 1, at + 1);
+                return (head >> FLAG_BITS, head as u8 & HAS_TTL != 0, at + 1);
             }
         }
         (0, false, 0)
@@ -107,29 +110,54 @@ impl FieldRecord {
     #[inline]
     fn expires_at_ms(&self) -> Option<u64> {
         let (_, has_ttl, _) = self.head();
-        if has_ttl {
-            self.field().expires_at_ms
-        } else {
-            None
-        }
+        if has_ttl { self.parts().2 } else { None }
     }
 
     #[inline]
-    fn field(&self) -> Field<'_> {
+    fn is_compressed(&self) -> bool {
+        self.0[0] & IS_COMPRESSED != 0
+    }
+
+    /// The name, the stored bytes of the value, and the expiration time.
+    #[inline]
+    fn parts(&self) -> (&[u8], &[u8], Option<u64>) {
         let (len, has_ttl, start) = self.head();
         let (expiry, rest) = self.0[start..].split_at(if has_ttl { EXPIRY_WIDTH } else { 0 });
         let (name, value) = rest.split_at(len);
+        (name, value, expiry.try_into().ok().map(u64::from_le_bytes))
+    }
+
+    #[inline]
+    fn field<'a>(&'a self, compressed: &'a CompressedElements) -> Field<'a> {
+        let (name, stored, expires_at_ms) = self.parts();
+        let value = if self.is_compressed() {
+            compressed.element(stored)
+        } else {
+            Element::Bytes(stored)
+        };
         Field {
             name,
             value,
-            expires_at_ms: expiry.try_into().ok().map(u64::from_le_bytes),
+            expires_at_ms,
+        }
+    }
+
+    /// Takes a record that is about to go out of the sums of its table.
+    #[inline]
+    fn release(&self, record_bytes: &mut usize, compressed: &mut CompressedElements) {
+        *record_bytes -= self.0.heap_bytes();
+        if self.is_compressed() {
+            compressed.remove(self.parts().1);
         }
     }
 
     /// Overwrites value and expiration time in place. Returns false if the new record has another
-    /// length.
+    /// length or form.
     fn overwrite(&mut self, value: &[u8], expires_at_ms: Option<u64>) -> bool {
         let (len, has_ttl, start) = self.head();
+        if self.is_compressed() {
+            return false;
+        }
         let value_at = start + len + if has_ttl { EXPIRY_WIDTH } else { 0 };
         if has_ttl != expires_at_ms.is_some() || self.0.len() != value_at + value.len() {
             return false;
@@ -232,6 +260,7 @@ pub struct FieldTable {
     expiries: FieldExpiries,
     /// Heap memory of all records.
     record_bytes: usize,
+    pub(super) compressed: CompressedElements,
     /// Names of changed fields, while a migration tracks them.
     pub dirty_elements: DirtyElements,
 }
@@ -259,6 +288,7 @@ impl FieldTable {
         size_class(size_of::<Self>())
             + self.records.heap_bytes()
             + self.record_bytes
+            + self.compressed.heap_bytes()
             + self.expiries.heap_bytes()
             + self.dirty_elements.heap_bytes()
     }
@@ -269,7 +299,7 @@ impl FieldTable {
         let record = self
             .records
             .get(element_hash(name), |record| record.name() == name)?;
-        Some(record.field())
+        Some(record.field(&self.compressed))
     }
 
     /// Sets the value of a field. `update` maps the present expiration time to the new one; a new
@@ -285,11 +315,7 @@ impl FieldTable {
         self.dirty_elements.mark_dirty(name);
         let Some(record) = self.records.get_mut(hashed, |record| record.name() == name) else {
             let expires_at_ms = update(None);
-            let record = FieldRecord::new(Field {
-                name,
-                value,
-                expires_at_ms,
-            });
+            let record = FieldRecord::new(name, value, expires_at_ms);
             self.record_bytes += record.0.heap_bytes();
             self.records.insert(hashed, record, hash);
             self.reindex_expiry(hashed, None, expires_at_ms);
@@ -299,12 +325,8 @@ impl FieldTable {
         let is_new = before_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms);
         let expires_at_ms = update(if is_new { None } else { before_ms });
         if !record.overwrite(value, expires_at_ms) {
-            self.record_bytes -= record.0.heap_bytes();
-            *record = FieldRecord::new(Field {
-                name,
-                value,
-                expires_at_ms,
-            });
+            record.release(&mut self.record_bytes, &mut self.compressed);
+            *record = FieldRecord::new(name, value, expires_at_ms);
             self.record_bytes += record.0.heap_bytes();
         }
         self.reindex_expiry(hashed, before_ms, expires_at_ms);
@@ -324,14 +346,47 @@ impl FieldTable {
 
     /// Sets or removes the expiration time of a field. Returns false if the field does not exist.
     pub fn set_expiry(&mut self, name: &[u8], expires_at_ms: Option<u64>) -> bool {
-        let Some(field) = self.get(name) else {
+        let hashed = element_hash(name);
+        let Some(record) = self.records.get_mut(hashed, |record| record.name() == name) else {
             return false;
         };
-        if field.expires_at_ms != expires_at_ms {
-            let value = SmallBytes::from(field.value);
-            self.set(name, &value, 0, |_| expires_at_ms);
+        let (_, stored, before_ms) = record.parts();
+        if before_ms == expires_at_ms {
+            return true;
         }
+
+        // The value keeps its form, because `HPERSIST` runs in a full memory.
+        let mut new = FieldRecord::new(name, stored, expires_at_ms);
+        new.0[0] |= record.0[0] & IS_COMPRESSED;
+        self.record_bytes = self.record_bytes + new.0.heap_bytes() - record.0.heap_bytes();
+        *record = new;
+        self.dirty_elements.mark_dirty(name);
+        self.reindex_expiry(hashed, before_ms, expires_at_ms);
         true
+    }
+
+    /// Gives the value of a field the form that a converter chooses.
+    pub(super) fn convert_value(&mut self, name: &[u8], converter: &mut dyn Converter) {
+        let hashed = element_hash(name);
+        let Some(record) = self.records.get_mut(hashed, |record| record.name() == name) else {
+            return;
+        };
+        let field = record.field(&self.compressed);
+        let expires_at_ms = field.expires_at_ms;
+        let new = match converter.convert(field.value) {
+            None => return,
+            Some(NewForm::Plain(plain)) => FieldRecord::new(name, &plain, expires_at_ms),
+            Some(NewForm::Compressed { stored, dictionary }) => {
+                self.compressed.add(&stored, dictionary);
+                let mut new = FieldRecord::new(name, &stored, expires_at_ms);
+                new.0[0] |= IS_COMPRESSED;
+                new
+            }
+        };
+
+        record.release(&mut self.record_bytes, &mut self.compressed);
+        self.record_bytes += new.0.heap_bytes();
+        *record = new;
     }
 
     /// Removes a field. Returns whether it was still alive, or `None` if it does not exist.
@@ -340,9 +395,9 @@ impl FieldTable {
         let record = self
             .records
             .remove(hashed, |record| record.name() == name, hash)?;
-        self.record_bytes -= record.0.heap_bytes();
+        record.release(&mut self.record_bytes, &mut self.compressed);
         self.dirty_elements.mark_dirty(name);
-        let field = record.field();
+        let field = record.field(&self.compressed);
         if let Some(expires_at_ms) = field.expires_at_ms {
             self.expiries.remove(expires_at_ms, hashed);
         }
@@ -365,7 +420,7 @@ impl FieldTable {
             let is_it = |record: &FieldRecord| record.expires_at_ms() == Some(expires_at_ms);
             // Removes several fields only if they share hash and expiration time.
             while let Some(record) = self.records.remove(hashed, is_it, hash) {
-                self.record_bytes -= record.0.heap_bytes();
+                record.release(&mut self.record_bytes, &mut self.compressed);
                 self.dirty_elements.mark_dirty(record.name());
                 removed += 1;
             }
@@ -375,13 +430,15 @@ impl FieldTable {
 
     /// All fields in no order, expired ones included.
     pub fn iter(&self) -> impl Iterator<Item = Field<'_>> {
-        self.records.iter().map(FieldRecord::field)
+        self.records
+            .iter()
+            .map(|record| record.field(&self.compressed))
     }
 
     /// Picks a random field that has not expired, with nearly equal probabilities.
     pub fn random(&self, rng: &mut Rng, now_ms: u64) -> Option<Field<'_>> {
         for _ in 0..RANDOM_TRIES {
-            let field = self.records.random(rng)?.field();
+            let field = self.records.random(rng)?.field(&self.compressed);
             if !field.is_expired(now_ms) {
                 return Some(field);
             }
@@ -398,7 +455,7 @@ impl FieldTable {
         mut emit: impl FnMut(Field<'_>),
     ) -> u64 {
         self.records.scan(cursor, count, hash, |record| {
-            let field = record.field();
+            let field = record.field(&self.compressed);
             if !field.is_expired(now_ms) {
                 emit(field);
             }
@@ -419,6 +476,8 @@ impl FieldTable {
     #[cfg(test)]
     pub fn validate(&self) {
         self.records.validate(hash);
+        self.compressed
+            .validate(self.iter().map(|field| field.value));
         let expiry = self
             .iter()
             .filter_map(|field| Some((field.expires_at_ms?, element_hash(field.name))));

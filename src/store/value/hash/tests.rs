@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::{Hash, HashRef, is_valid};
+use crate::compression::tests::elements::AnyForms;
 use crate::value::ExpiryUpdate;
 use crate::value::{Collection, Thresholds};
 use larder_base::rng::Rng;
@@ -76,6 +77,12 @@ fn compare(hash: &Hash, model: &Model, now_ms: u64) {
 }
 
 fn step(hash: &mut Hash, model: &mut Model, rng: &mut Rng, now_ms: u64, names: u64, long: bool) {
+    if let Hash::Table(table) = hash
+        && rng.below(50) == 0
+    {
+        AnyForms(rng).run(&mut **table);
+    }
+
     let name = text(rng, names, long);
     let present = model.get(&name).cloned().filter(|(_, expires_at_ms)| {
         expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms)

@@ -4,9 +4,15 @@
 //! such chunks beyond. It converts before it exceeds the limit, and back once it has shrunk to half
 //! of it, as in Redis 7.2 and later.
 //!
+//! A single listpack with [compressed](crate::value::compressed) elements is a quicklist that
+//! stands for it: it keeps one chunk, converts at the same sizes, and reports the same encoding.
+//!
 //! An empty list is valid here; the caller removes the key.
 
+use std::borrow::Cow;
+
 use crate::cpu;
+use crate::value::compressed::{Compressible, Converter};
 use crate::value::list::quicklist::{QuickList, QuickListIter};
 use crate::value::listpack::{self, Element, Needle, Pack, PackBuf};
 use crate::value::relocator::{Paused, Relocator};
@@ -56,6 +62,13 @@ pub(in crate::value) struct ChunkLimit {
 }
 
 impl ChunkLimit {
+    /// For the chunk of a quicklist that stands for a single listpack.
+    const NONE: Self = Self {
+        bytes: usize::MAX,
+        chunk_bytes: usize::MAX,
+        count: usize::MAX,
+    };
+
     fn of(thresholds: &Thresholds) -> Self {
         let size = thresholds.list_max_listpack_size;
         if size < 0 {
@@ -89,10 +102,10 @@ impl ChunkLimit {
         bytes <= self.bytes && count <= self.count
     }
 
-    /// Whether a chunk may hold this much. A chunk with more than the usual `room` allocated may
-    /// fill it up: the first chunk was the whole list before the conversion.
-    fn allows_chunk(self, bytes: usize, count: usize, room: usize) -> bool {
-        bytes <= self.chunk_bytes.max(room.min(self.bytes)) && count <= self.count
+    /// Whether a chunk of `old_bytes` may grow to this much. One that is longer than usual may fill
+    /// up its allocation: the first chunk was the whole list before the conversion.
+    fn allows_chunk(self, bytes: usize, count: usize, old_bytes: usize) -> bool {
+        self.allows(bytes, count) && (bytes <= self.chunk_bytes || old_bytes > self.chunk_bytes)
     }
 
     fn halved(self) -> Self {
@@ -115,33 +128,32 @@ impl List {
         Self::Packed(PackBuf::new())
     }
 
-    /// Creates a list from listpacks in order. The result is a single listpack if it fits the
-    /// limit.
-    pub(crate) fn from_packs(
-        packs: impl IntoIterator<Item = PackBuf>,
-        thresholds: &Thresholds,
-    ) -> Self {
-        let mut quicklist = QuickList::default();
-        for pack in packs {
-            quicklist.push_chunk(pack);
-        }
+    /// Creates a list from chunks. The result is a single listpack if it fits the limit.
+    pub(crate) fn from_chunks(quicklist: QuickList, thresholds: &Thresholds) -> Self {
         let mut list = Self::Chunks(Box::new(quicklist));
         list.pack(ChunkLimit::of(thresholds));
         list
     }
 
+    /// The list of a single listpack after a conversion; `None` if no element has changed its form.
+    pub(crate) fn converted(pack: Pack<'_>, converter: &mut dyn Converter) -> Option<Self> {
+        Some(Self::Chunks(Box::new(QuickList::converted(
+            pack, converter,
+        )?)))
+    }
+
     /// The quicklist, if the list has converted to one.
     pub fn chunks_mut(&mut self) -> Option<&mut QuickList> {
-        if let Self::Chunks(quicklist) = self {
-            Some(quicklist)
-        } else {
-            None
+        match self {
+            Self::Chunks(quicklist) if !quicklist.is_listpack => Some(quicklist),
+            _ => None,
         }
     }
 
     /// Converts the list to a quicklist, even if it is short, and edits it.
     pub(crate) fn edit_chunks<R>(&mut self, edit: impl FnOnce(&mut QuickList) -> R) -> R {
         let mut quicklist = std::mem::take(self).into_chunks();
+        quicklist.is_listpack = false;
         let result = edit(&mut quicklist);
         *self = Self::Chunks(quicklist);
         result
@@ -195,11 +207,10 @@ impl List {
         texts: impl Iterator<Item = &'t [u8]> + Clone,
         thresholds: &Thresholds,
     ) {
-        let limit = ChunkLimit::of(thresholds);
         let (count, bytes) = texts.clone().fold((0, 0), |(count, bytes), text| {
             (count + 1, bytes + text.len())
         });
-        self.split_if_needed(count, bytes, limit);
+        let limit = self.split_if_needed(count, bytes, ChunkLimit::of(thresholds));
         match (self, end) {
             (Self::Packed(buf), ListEnd::Left) => {
                 for text in texts {
@@ -270,8 +281,7 @@ impl List {
     /// Replaces the element at `index`; negative indexes count from the tail. Returns false if it
     /// does not exist.
     pub fn set(&mut self, index: i64, text: &[u8], thresholds: &Thresholds) -> bool {
-        let limit = ChunkLimit::of(thresholds);
-        self.split_if_needed(1, text.len(), limit);
+        let limit = self.split_if_needed(1, text.len(), ChunkLimit::of(thresholds));
         let found = match self {
             Self::Packed(buf) => match buf.as_pack().seek(index) {
                 Some(at) => {
@@ -295,8 +305,7 @@ impl List {
         text: &[u8],
         thresholds: &Thresholds,
     ) -> bool {
-        let limit = ChunkLimit::of(thresholds);
-        self.split_if_needed(1, text.len(), limit);
+        let limit = self.split_if_needed(1, text.len(), ChunkLimit::of(thresholds));
         match self {
             Self::Packed(buf) => {
                 let pack = buf.as_pack();
@@ -323,7 +332,10 @@ impl List {
         thresholds: &Thresholds,
     ) -> usize {
         let removed = match self {
-            Self::Packed(buf) => remove_from(buf, Needle::of(text), from, count),
+            Self::Packed(buf) => {
+                let wanted = Needle::of(text);
+                remove_from(buf, from, count, |element| wanted.matches(element))
+            }
             Self::Chunks(quicklist) => {
                 quicklist.remove(text, from, count, ChunkLimit::of(thresholds))
             }
@@ -332,19 +344,27 @@ impl List {
         removed
     }
 
-    /// Converts to a quicklist if elements of `bytes` in total would exceed the limit.
+    /// Converts to a quicklist if elements of `bytes` in total would exceed the limit. Returns the
+    /// limit for their chunks.
     #[inline]
-    fn split_if_needed(&mut self, count: usize, bytes: usize, limit: ChunkLimit) {
-        if let Self::Packed(buf) = self
-            && !limit.allows(
-                buf.bytes_len().saturating_add(bytes),
-                buf.as_pack().len() + count,
-            )
-        {
-            let mut quicklist = QuickList::default();
-            quicklist.push_chunk(std::mem::take(buf));
-            *self = Self::Chunks(Box::new(quicklist));
+    fn split_if_needed(&mut self, count: usize, bytes: usize, limit: ChunkLimit) -> ChunkLimit {
+        match self {
+            Self::Packed(buf)
+                if !limit.allows(buf.bytes_len() + bytes, buf.as_pack().len() + count) =>
+            {
+                let mut quicklist = QuickList::default();
+                quicklist.push_chunk(std::mem::take(buf));
+                *self = Self::Chunks(Box::new(quicklist));
+            }
+            Self::Chunks(quicklist) if quicklist.is_listpack => {
+                if quicklist.is_single_chunk_within(limit, count, bytes) {
+                    return ChunkLimit::NONE;
+                }
+                quicklist.is_listpack = false;
+            }
+            _ => {}
         }
+        limit
     }
 
     /// Converts back to a single listpack if a removal left one chunk within half the limit.
@@ -386,8 +406,14 @@ fn take_end(buf: &mut PackBuf, end: ListEnd, emit: impl FnOnce(Element<'_>)) -> 
     }
 }
 
-/// Removes up to `count` matching elements, starting from one end. Returns how many were removed.
-fn remove_from(buf: &mut PackBuf, wanted: Needle<'_>, from: ListEnd, count: usize) -> usize {
+/// Removes up to `count` elements that `selects` accepts, starting from one end. Returns how many
+/// were removed.
+fn remove_from(
+    buf: &mut PackBuf,
+    from: ListEnd,
+    count: usize,
+    mut selects: impl FnMut(Element<'_>) -> bool,
+) -> usize {
     let mut removed = 0;
     let mut next = match from {
         ListEnd::Left => buf.as_pack().first(),
@@ -397,7 +423,7 @@ fn remove_from(buf: &mut PackBuf, wanted: Needle<'_>, from: ListEnd, count: usiz
         && removed < count
     {
         let pack = buf.as_pack();
-        let found = wanted.matches(pack.get(at));
+        let found = selects(pack.get(at));
         // Removing an element does not move the ones before it.
         let before = if from == ListEnd::Right {
             pack.prev(at)
@@ -481,13 +507,29 @@ impl<'a> ListRef<'a> {
         }
     }
 
-    /// The listpacks of the list in order.
-    pub(crate) fn packs(self) -> impl Iterator<Item = Pack<'a>> {
-        let (one, many) = match self {
-            Self::Packed(pack) => (Some(pack), None),
-            Self::Chunks(quicklist) => (None, Some(quicklist.packs())),
-        };
-        one.into_iter().chain(many.into_iter().flatten())
+    /// Number of listpacks.
+    pub(crate) fn pack_count(self) -> usize {
+        match self {
+            Self::Packed(_) => 1,
+            Self::Chunks(quicklist) => quicklist.chunk_count(),
+        }
+    }
+
+    /// The listpacks from the number `first` on, with plain elements.
+    pub(crate) fn packs_from(self, first: usize) -> impl Iterator<Item = Cow<'a, [u8]>> {
+        (first..self.pack_count()).map(move |number| match self {
+            Self::Packed(pack) => Cow::Borrowed(pack.bytes()),
+            Self::Chunks(quicklist) => quicklist.plain_pack(number),
+        })
+    }
+
+    /// The quicklist, whose elements can be compressed.
+    #[inline]
+    pub(crate) fn compressible(self) -> Option<&'a dyn Compressible> {
+        match self {
+            Self::Packed(_) => None,
+            Self::Chunks(quicklist) => Some(quicklist),
+        }
     }
 }
 
@@ -552,8 +594,8 @@ impl Collection for List {
 
     fn encoding(reference: ListRef<'_>) -> &'static str {
         match reference {
-            ListRef::Packed(_) => "listpack",
-            ListRef::Chunks(_) => "quicklist",
+            ListRef::Chunks(quicklist) if !quicklist.is_listpack => "quicklist",
+            _ => "listpack",
         }
     }
 }

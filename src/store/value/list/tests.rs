@@ -1,11 +1,14 @@
 //! Lists against deques of strings, at limits small enough that chunks split, merge and vanish.
 
 use super::{List, ListEnd, ListRef};
+use crate::compression::tests::elements::AnyForms;
 use crate::value::dirty_elements::Tracker;
 use crate::value::list::quicklist::EditStep;
+use crate::value::list::quicklist::QuickList;
 use crate::value::listpack::{Element, PackBuf};
 use crate::value::{Collection, Thresholds};
 use larder_base::rng::Rng;
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
 fn thresholds(list_max_listpack_size: i64) -> Thresholds {
@@ -20,7 +23,9 @@ fn encoding(list: &List) -> &'static str {
 }
 
 fn any_text(rng: &mut Rng) -> Vec<u8> {
-    match rng.below(12) {
+    match rng.below(14) {
+        // These begin as the stored form of a compressed element does, or as its escape.
+        12 | 13 => vec![0xF6 + rng.below(4) as u8; [1, 63, 126][rng.below(3) as usize]],
         0 => vec![b'l'; rng.below(10_000) as usize],
         1..5 => rng.below(20).to_string().into_bytes(),
         _ => vec![b'a' + rng.below(4) as u8; rng.below(300) as usize],
@@ -96,7 +101,36 @@ fn compare(list: &List, model: &VecDeque<Vec<u8>>, rng: &mut Rng) {
     }
 }
 
+/// Changes the forms of some elements, as a sweep does.
+fn convert(rng: &mut Rng, list: &mut List) {
+    let mut converter = AnyForms(rng);
+    match list {
+        List::Chunks(chunks) => converter.run(&mut **chunks),
+        List::Packed(buf) => {
+            if let Some(converted) = List::converted(buf.as_pack(), &mut converter) {
+                *list = converted;
+            }
+        }
+    }
+}
+
+fn from_packs<'a>(packs: impl IntoIterator<Item = Cow<'a, [u8]>>, limits: &Thresholds) -> List {
+    let mut chunks = QuickList::default();
+    for pack in packs {
+        chunks.push_chunk(PackBuf::from_vec(pack.into_owned()));
+    }
+    List::from_chunks(chunks, limits)
+}
+
+/// One edit, before which some elements may change their form.
 fn step(rng: &mut Rng, list: &mut List, model: &mut VecDeque<Vec<u8>>, limits: &Thresholds) {
+    if rng.below(8) == 0 {
+        convert(rng, list);
+    }
+    edit(rng, list, model, limits);
+}
+
+fn edit(rng: &mut Rng, list: &mut List, model: &mut VecDeque<Vec<u8>>, limits: &Thresholds) {
     let text = any_text(rng);
     let end = any_end(rng);
     let index = rng.below(model.len() as u64 + 1) as usize;
@@ -202,8 +236,34 @@ fn lists_match_deques() {
             }
         }
         compare(&list, &model, &mut rng);
-        let packs = list.as_ref().packs().map(PackBuf::from_pack);
-        compare(&List::from_packs(packs, &limits), &model, &mut rng);
+        compare(
+            &from_packs(list.as_ref().packs_from(0), &limits),
+            &model,
+            &mut rng,
+        );
+    }
+}
+
+#[test]
+fn compression_changes_no_encoding() {
+    for seed in 0..300 {
+        let limits = thresholds([-2, -1, 3, 16, 128, -5][seed as usize % 6]);
+        let mut lists = [List::new(), List::new()];
+        let mut models = [VecDeque::new(), VecDeque::new()];
+        let mut rngs = [Rng::seeded(seed), Rng::seeded(seed)];
+        let mut rng = Rng::seeded(!seed);
+        for _ in 0..150 {
+            for side in 0..2 {
+                edit(
+                    &mut rngs[side],
+                    &mut lists[side],
+                    &mut models[side],
+                    &limits,
+                );
+            }
+            convert(&mut rng, &mut lists[1]);
+            assert_eq!(encoding(&lists[0]), encoding(&lists[1]), "seed {seed}");
+        }
     }
 }
 
@@ -251,10 +311,10 @@ fn oversized_elements_get_their_own_chunk() {
     assert_eq!(encoding(&list), "quicklist");
     list.push(ListEnd::Left, std::iter::once(b"a".as_slice()), &limits);
     list.push(ListEnd::Right, std::iter::once(b"b".as_slice()), &limits);
-    assert_eq!(list.as_ref().packs().count(), 3);
+    assert_eq!(list.as_ref().pack_count(), 3);
     assert!(list.insert(&large, ListEnd::Left, b"c", &limits));
     assert!(list.set(1, &large, &limits));
-    assert_eq!(list.as_ref().packs().count(), 4);
+    assert_eq!(list.as_ref().pack_count(), 4);
     assert!(list.set(1, b"c", &limits) && list.set(2, b"d", &limits));
     assert!(
         list.as_ref()
@@ -277,11 +337,7 @@ fn the_memory_overhead_is_small() {
     assert!(held < elements * 102 / 100, "{held} bytes for {elements}");
     // The first chunk was the whole list before the conversion. The others are sized to share page
     // runs.
-    let sizes: Vec<usize> = list
-        .as_ref()
-        .packs()
-        .map(|pack| pack.bytes().len())
-        .collect();
+    let sizes: Vec<usize> = list.as_ref().packs_from(0).map(|pack| pack.len()).collect();
     assert!(sizes[0] > 8100 && sizes[0] <= 8192 && sizes[1..].iter().all(|size| *size <= 7168));
     while !list.is_empty() {
         list.pop(ListEnd::Left, 999, &limits);
@@ -357,7 +413,7 @@ fn a_copy_is_completed_by_bounded_edits() {
                 Some(id) => id,
                 None => {
                     let id = chunks.track_changes(Tracker::Copy);
-                    copy = List::from_packs(chunks.begin_copy().map(PackBuf::from_pack), &limits);
+                    copy = from_packs(chunks.begin_copy(), &limits);
                     id
                 }
             };

@@ -73,6 +73,7 @@ impl<'a> Encoded<'a> {
                 parse_i64(bytes).map_or_else(|| Self::string(bytes), Self::integer)
             }
             Element::Bytes(bytes) => Self::string(bytes),
+            Element::Compressed(_) => unreachable!("a listpack takes the text of such an element"),
         }
     }
 
@@ -206,6 +207,13 @@ impl PackBuf {
             bytes: Vec::new(),
             start: 0,
         }
+    }
+
+    /// Creates an empty pack that can grow to `bytes` without a reallocation.
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
+        let mut buf = Self::new();
+        buf.materialize(bytes.saturating_sub(EMPTY.len()));
+        buf
     }
 
     /// Wraps `bytes` without validation. Fewer bytes than a header make an empty pack.

@@ -14,6 +14,7 @@ mod buffer;
 
 pub use buffer::{Appender, PackBuf};
 
+use crate::value::compressed::CompressedElement;
 use larder_base::num::{IntegerText, parse_f64, parse_i64};
 
 /// Length of the header before the first element.
@@ -29,12 +30,14 @@ const BACK_BYTES_MAX: usize = 5;
 /// Longest decimal text of an `i64`.
 const INTEGER_TEXT_MAX: usize = 20;
 
-/// An element of a listpack.
+/// An element of a collection.
 #[derive(Clone, Copy, Debug)]
 pub enum Element<'a> {
     Bytes(&'a [u8]),
     /// A string that is the canonical decimal text of this number.
     Int(i64),
+    /// Only a list or the table of a hash has this form. A listpack itself never returns it.
+    Compressed(CompressedElement<'a>),
 }
 
 impl<'a> Element<'a> {
@@ -44,15 +47,18 @@ impl<'a> Element<'a> {
         match self {
             Self::Bytes(bytes) => bytes == text,
             Self::Int(value) => text.len() <= INTEGER_TEXT_MAX && parse_i64(text) == Some(value),
+            Self::Compressed(compressed) => compressed.equals(text),
         }
     }
 
-    /// Calls `then` with the text. The text of a number is formatted on the stack.
+    /// Calls `then` with the text. A number is formatted on the stack, and a compressed element
+    /// is expanded into a buffer of the thread.
     #[inline]
     pub fn with_bytes<R>(self, then: impl FnOnce(&[u8]) -> R) -> R {
         match self {
             Self::Bytes(bytes) => then(bytes),
             Self::Int(value) => then(IntegerText::new().format(value)),
+            Self::Compressed(compressed) => compressed.with_plain(then),
         }
     }
 
@@ -62,13 +68,14 @@ impl<'a> Element<'a> {
         match self {
             Self::Bytes(bytes) => bytes.len(),
             Self::Int(value) => integer_text_len(value),
+            Self::Compressed(compressed) => compressed.plain_bytes(),
         }
     }
 
     /// Whether the text is empty.
     #[inline]
     pub fn is_empty(self) -> bool {
-        matches!(self, Self::Bytes([]))
+        self.len() == 0
     }
 
     /// Copies the text; integers are formatted.
@@ -82,6 +89,7 @@ impl<'a> Element<'a> {
         match self {
             Self::Bytes(bytes) => parse_i64(bytes),
             Self::Int(value) => Some(value),
+            Self::Compressed(compressed) => compressed.with_plain(parse_i64),
         }
     }
 
@@ -91,6 +99,7 @@ impl<'a> Element<'a> {
         match self {
             Self::Bytes(bytes) => parse_f64(bytes),
             Self::Int(value) => Some(value as f64),
+            Self::Compressed(compressed) => compressed.with_plain(parse_f64),
         }
     }
 }
@@ -140,6 +149,7 @@ impl<'a> Needle<'a> {
         match element {
             Element::Bytes(bytes) => bytes == self.text,
             Element::Int(value) => self.number == Some(value),
+            Element::Compressed(compressed) => compressed.equals(self.text),
         }
     }
 }
@@ -442,6 +452,16 @@ fn element_len(bytes: &[u8]) -> Option<usize> {
         read_wide(bytes, first)?.1
     };
     Some(front + back_len(front))
+}
+
+/// Total length of the element for a string of `len` bytes that is no integer.
+pub(in crate::value) fn string_element_bytes(len: usize) -> usize {
+    let front = match len {
+        0..64 => 1 + len,
+        64..4096 => 2 + len,
+        _ => 5 + len,
+    };
+    front + back_len(front)
 }
 
 /// Length of the backward length of an element with `front` bytes. The limits are Redis's; two of

@@ -15,9 +15,9 @@ use crate::value::rdb::list_delta;
 use crate::value::rdb::stream_delta::{self, PartBounds};
 use crate::value::stream::Stream;
 use crate::value::zset::{AddOptions, SortedSetRef};
-use crate::value::{Collection, Thresholds, Typed, Value, ValueRef};
+use crate::value::{Thresholds, Typed, Value, ValueRef};
 
-/// Collections with more heap memory than this are sent in parts.
+/// Collections with more plain bytes than this are sent in parts.
 pub(crate) const LARGE_BYTES: usize = 256 * 1024;
 /// Approximate size of a part. An element is never split.
 pub(crate) const PART_BYTES: usize = 64 * 1024;
@@ -48,7 +48,7 @@ pub enum PartStart {
 /// Whether a value must be sent in parts.
 pub fn needs_parts(value: &Value) -> bool {
     let is_able = !matches!(value, Value::Str(_)) && value.packed().is_none();
-    is_able && value.heap_bytes() > LARGE_BYTES
+    is_able && value.plain_bytes() > LARGE_BYTES
 }
 
 /// Encodes the part that begins at `from`, or the first part for `None`, as type byte and body.
@@ -71,12 +71,13 @@ pub fn encode_part(
         return stream_delta::encode(stream, from, BOUNDS, out).map(PartStart::Stream);
     }
 
+    let plain_bytes = value.plain_bytes();
     if let Value::List(list) = value {
         let left = if let Some(PartStart::Chunks(left)) = from {
             left
         } else {
             list_delta::encode_first_part(list, out);
-            LIST_PARTS_FACTOR * list.heap_bytes() / PART_BYTES
+            LIST_PARTS_FACTOR * plain_bytes / PART_BYTES
         };
         if left == 0 || !list_delta::is_copy_behind(list) {
             return None;
@@ -202,7 +203,7 @@ fn encode_fields(
 
 /// Elements to request per SCAN step: about one part, by the average element size.
 fn elements_per_step(value: &Value, elements: usize) -> usize {
-    let element_bytes = value.heap_bytes() / elements.max(1);
+    let element_bytes = value.plain_bytes() / elements.max(1);
     (PART_BYTES / element_bytes.max(1)).clamp(1, PART_ELEMENTS)
 }
 

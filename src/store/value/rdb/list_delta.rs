@@ -49,7 +49,7 @@ pub(super) fn encode_first_part(list: &mut List, out: &mut Vec<u8>) {
     out.push(kind::LIST_QUICKLIST_2);
     put_length(out, 1);
     put_length(out, container::PACKED);
-    put_string(out, first.bytes());
+    put_string(out, &first);
 }
 
 /// Whether the copy of [`Tracker::Copy`] needs further edits.

@@ -5,7 +5,9 @@ use std::io::{BufRead, BufReader, Read, Take};
 
 use super::{container, kind, lzf, mark, streams, string, ziplist};
 use crate::value::ExpiryUpdate;
+use crate::value::compressed::Compressible;
 use crate::value::hash::Hash;
+use crate::value::list::quicklist::QuickList;
 use crate::value::list::{List, ListEnd};
 use crate::value::listpack::{Element, Pack, PackBuf};
 use crate::value::set::Set;
@@ -17,6 +19,8 @@ use larder_base::num::{IntegerText, parse_f64};
 pub const DECOMPRESSED_MAX_BYTES: usize = 512 * 1024 * 1024;
 /// Latest valid expiration time of a field, as in Redis.
 const FIELD_EXPIRY_MAX_MS: u64 = (1 << 48) - 2;
+/// A hash with less memory may turn out to be one that is compressed as a whole.
+const FLAT_HEAP_BYTES_MAX: usize = 192 * 1024;
 /// Length bytes of a text score that stand for special values.
 const SCORE_NAN: u8 = 253;
 const SCORE_INFINITE: u8 = 254;
@@ -32,10 +36,11 @@ pub struct MalformedValue;
 /// [`MalformedValue`] if the bytes are invalid or an empty collection.
 pub fn decode(bytes: &[u8], thresholds: &Thresholds) -> Result<Value, MalformedValue> {
     let (kind, body) = bytes.split_first().ok_or(MalformedValue)?;
-    read_body(*kind, RdbReader::new(body), thresholds)
+    read_body(*kind, RdbReader::new(body), thresholds, &mut |_| {})
 }
 
-/// As [`decode`], for a body that is apart from its type byte, as in an RDB file.
+/// As [`decode`], for a body that is apart from its type byte, as in an RDB file. A list or
+/// a large hash is passed to `grown` after each chunk or field, so that it can be compressed early.
 ///
 /// # Errors
 /// As for [`decode`].
@@ -43,21 +48,23 @@ pub fn decode_body(
     kind: u8,
     mut body: RdbReader<'_>,
     thresholds: &Thresholds,
+    grown: &mut dyn FnMut(&mut dyn Compressible),
 ) -> Result<Value, MalformedValue> {
     // A file may have a collection of any size. The length of its body still bounds the expansion.
     body.decompressed_left = usize::MAX;
-    read_body(kind, body, thresholds)
+    read_body(kind, body, thresholds, grown)
 }
 
 fn read_body(
     kind: u8,
     mut reader: RdbReader<'_>,
     thresholds: &Thresholds,
+    grown: &mut dyn FnMut(&mut dyn Compressible),
 ) -> Result<Value, MalformedValue> {
     let value = match kind {
         kind::STRING => Value::Str(reader.string()?.into_owned().into()),
         kind::LIST | kind::LIST_ZIPLIST | kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => {
-            list(&mut reader, kind, thresholds)?.into_value()
+            list(&mut reader, kind, thresholds, grown)?.into_value()
         }
         kind::SET | kind::SET_INTSET | kind::SET_LISTPACK => {
             set(&mut reader, kind, thresholds)?.into_value()
@@ -71,7 +78,7 @@ fn read_body(
         | kind::HASH_LISTPACK
         | kind::VALKEY_HASH
         | kind::HASH_METADATA
-        | kind::HASH_LISTPACK_EX => hash(&mut reader, kind, thresholds)?.into_value(),
+        | kind::HASH_LISTPACK_EX => hash(&mut reader, kind, thresholds, grown)?.into_value(),
         kind::STREAM_LISTPACKS
         | kind::STREAM_LISTPACKS_2
         | kind::STREAM_LISTPACKS_3
@@ -370,8 +377,9 @@ fn list(
     reader: &mut RdbReader<'_>,
     kind: u8,
     thresholds: &Thresholds,
+    grown: &mut dyn FnMut(&mut dyn Compressible),
 ) -> Result<List, MalformedValue> {
-    let mut packs = Vec::new();
+    let mut chunks = QuickList::default();
     let nodes = if kind == kind::LIST_ZIPLIST {
         1
     } else {
@@ -392,12 +400,11 @@ fn list(
             (kind::LIST_QUICKLIST_2, container::PLAIN) => {
                 let mut node = PackBuf::new();
                 node.push_back(&bytes);
-                packs.push(node);
+                chunks.push_chunk(node);
             }
             (kind::LIST_QUICKLIST_2, container::PACKED) => {
-                if !pack(&bytes)?.is_empty() {
-                    packs.push(PackBuf::from_vec(bytes.into_owned()));
-                }
+                pack(&bytes)?;
+                chunks.push_chunk(PackBuf::from_vec(bytes.into_owned()));
             }
             (kind::LIST_QUICKLIST_2, _) => return Err(MalformedValue),
             _ => {
@@ -405,17 +412,16 @@ fn list(
                 for element in ziplist::elements(&bytes)? {
                     node.push_back_element(element);
                 }
-                if !node.as_pack().is_empty() {
-                    packs.push(node);
-                }
+                chunks.push_chunk(node);
             }
         }
+        grown(&mut chunks);
     }
 
     non_empty(if kind == kind::LIST {
         single
     } else {
-        List::from_packs(packs, thresholds)
+        List::from_chunks(chunks, thresholds)
     })
 }
 
@@ -530,6 +536,7 @@ fn hash(
     reader: &mut RdbReader<'_>,
     kind: u8,
     thresholds: &Thresholds,
+    grown: &mut dyn FnMut(&mut dyn Compressible),
 ) -> Result<Hash, MalformedValue> {
     let mut hash = Hash::new();
     if matches!(kind, kind::HASH | kind::HASH_METADATA | kind::VALKEY_HASH) {
@@ -560,6 +567,11 @@ fn hash(
                 _ => expires_at_ms,
             };
             add_field(&mut hash, &name, &value, expires_at_ms, thresholds)?;
+            if let Hash::Table(table) = &mut hash
+                && table.heap_bytes() > FLAT_HEAP_BYTES_MAX
+            {
+                grown(&mut **table);
+            }
         }
         return non_empty(hash);
     }

@@ -91,15 +91,15 @@ fn encode_nodes(value: &Value, dialect: Dialect, from: usize, out: &mut Vec<u8>)
     let mut plain_bytes = 0;
     if from == 0 {
         out.push(kind::LIST_QUICKLIST_2);
-        put_length(out, list.packs().count() as u64);
+        put_length(out, list.pack_count() as u64);
     }
-    for (number, pack) in list.packs().enumerate().skip(from) {
-        if plain_bytes >= NODES_BYTES {
-            return Some(number);
-        }
+    for (number, pack) in (from..).zip(list.packs_from(from)) {
         put_length(out, container::PACKED);
-        dialect.put_string(out, pack.bytes());
-        plain_bytes += pack.bytes().len();
+        dialect.put_string(out, &pack);
+        plain_bytes += pack.len();
+        if plain_bytes >= NODES_BYTES && number + 1 < list.pack_count() {
+            return Some(number + 1);
+        }
     }
     None
 }

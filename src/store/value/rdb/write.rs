@@ -47,8 +47,8 @@ impl Dialect {
     /// As [`put_element`], with LZF if this dialect has it.
     pub(super) fn put_element(self, out: &mut Vec<u8>, element: Element<'_>) {
         match element {
-            Element::Bytes(bytes) => self.put_string(out, bytes),
-            number => put_element(out, number),
+            Element::Int(_) => put_element(out, element),
+            text => text.with_bytes(|bytes| self.put_string(out, bytes)),
         }
     }
 
@@ -104,10 +104,10 @@ pub fn encode(value: ValueRef<'_>, dialect: Dialect, out: &mut Vec<u8>) {
         }
         ValueRef::List(list) => {
             out.push(kind::LIST_QUICKLIST_2);
-            put_length(out, list.packs().count() as u64);
-            for pack in list.packs() {
+            put_length(out, list.pack_count() as u64);
+            for pack in list.packs_from(0) {
                 put_length(out, container::PACKED);
-                dialect.put_string(out, pack.bytes());
+                dialect.put_string(out, &pack);
             }
         }
         ValueRef::Set(set) => encode_set(set, dialect, out),

@@ -6,15 +6,12 @@ use std::collections::BTreeSet;
 
 use super::order;
 use crate::value::listpack::{Element, Pack, PackBuf, PackOffset};
-use larder_base::num::{DoubleText, parse_f64};
+use larder_base::num::DoubleText;
 
 /// Decodes a score in a listpack. Invalid text reads as 0.
 #[inline]
 pub(super) fn score_of(element: Element<'_>) -> f64 {
-    match element {
-        Element::Int(value) => value as f64,
-        Element::Bytes(text) => parse_f64(text).unwrap_or_default(),
-    }
+    element.as_f64().unwrap_or_default()
 }
 
 /// Passes the listpack element for a score to `then`. Like Redis, stores -0 as 0.

@@ -7,10 +7,12 @@
 //! An edit may carry only some of the new chunks. The copy then lacks the others until a later edit
 //! brings them. A migration sends a large list in this way.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::{ListChunk, QuickList};
+use crate::value::compressed::CompressedElements;
 use crate::value::dirty_elements::{Tracker, TrackerId};
 use crate::value::listpack::{Pack, PackBuf};
 
@@ -96,6 +98,7 @@ impl CopyState {
     fn add(
         &mut self,
         chunks: &VecDeque<ListChunk>,
+        compressed: &CompressedElements,
         numbers: Range<usize>,
         left_bytes: &mut usize,
         visit: &mut impl FnMut(EditStep<'_>),
@@ -105,8 +108,9 @@ impl CopyState {
                 return;
             }
             let chunk = &chunks[number];
-            *left_bytes = left_bytes.saturating_sub(chunk.pack.bytes_len());
-            visit(EditStep::Add(chunk.pack.as_pack()));
+            let plain = chunk.plain_pack(compressed);
+            *left_bytes = left_bytes.saturating_sub(plain.len());
+            visit(EditStep::Add(Pack::from_trusted(&plain)));
             self.append(number..number + 1, chunk.count());
         }
     }
@@ -246,12 +250,12 @@ impl QuickList {
 
     /// Notes that the copy of [`Tracker::Copy`] has only the first chunk, and returns that chunk.
     /// `None` if there is no such tracker.
-    pub fn begin_copy(&mut self) -> Option<Pack<'_>> {
+    pub fn begin_copy(&mut self) -> Option<Cow<'_, [u8]>> {
         let copy = self.trackers.0.as_mut()?[Tracker::Copy as usize].as_mut()?;
         let first = self.chunks.front()?;
         *copy = CopyState::empty(copy.id);
         copy.append(0..1, first.count());
-        Some(first.pack.as_pack())
+        Some(first.plain_pack(&self.compressed))
     }
 
     /// Number of chunks that a copy lacks, plus one if it has elements to drop. `None` if the
@@ -290,6 +294,7 @@ impl QuickList {
         {
             copy.add(
                 &self.chunks,
+                &self.compressed,
                 next_chunk..chunks.start,
                 &mut bytes,
                 &mut visit,
@@ -304,6 +309,7 @@ impl QuickList {
         }
         copy.add(
             &self.chunks,
+            &self.compressed,
             next_chunk..self.chunks.len(),
             &mut bytes,
             &mut visit,
@@ -333,10 +339,7 @@ impl QuickList {
         if inner == 0 {
             return number;
         }
-        if let Some(behind) = self.edit_chunk(number, |chunk| chunk.split_off(offset)) {
-            self.len -= behind.count();
-            self.put_chunk(number + 1, behind);
-        }
+        self.split_chunk(number, offset);
         number + 1
     }
 }

@@ -5,56 +5,24 @@
 //! from the nearer end, then the elements of one chunk.
 //!
 //! Invariants: no chunk is empty; `len` and `pack_bytes` are sums over all chunks; `count` is the
-//! number of elements in its pack.
+//! number of elements in its pack; with `is_listpack`, there is one chunk and no tracker.
 
+mod chunk;
+mod convert;
 mod edit;
 
 pub(crate) use crate::value::list::quicklist::edit::{EditApplier, EditStep};
 
-use super::{ChunkLimit, ListEnd, remove_from, take_end};
+use super::{ChunkLimit, ListEnd, take_end};
 use crate::cpu;
 use crate::memory::size_class::size_class;
+use crate::value::compressed::CompressedElements;
+use crate::value::list::quicklist::chunk::{ListChunk, decode};
 use crate::value::list::quicklist::edit::ListTrackers;
 use crate::value::listpack::{self, Element, Needle, Pack, PackBuf, PackOffset};
 use crate::value::relocator::{Paused, Relocator};
+use std::borrow::Cow;
 use std::collections::VecDeque;
-
-/// Most bytes that an element needs in addition to its text.
-const ELEMENT_OVERHEAD_BYTES: usize = 8;
-
-#[derive(Clone, Debug)]
-struct ListChunk {
-    pack: PackBuf,
-    count: u32,
-}
-
-impl ListChunk {
-    fn of(pack: PackBuf) -> Self {
-        let count = pack.as_pack().len() as u32;
-        Self { pack, count }
-    }
-
-    fn single(text: &[u8]) -> Self {
-        let mut pack = PackBuf::new();
-        pack.push_back(text);
-        Self { pack, count: 1 }
-    }
-
-    fn count(&self) -> usize {
-        self.count as usize
-    }
-
-    /// Whether an element of `len` bytes may be added.
-    #[inline]
-    fn fits(&self, len: usize, limit: ChunkLimit) -> bool {
-        let bytes = self
-            .pack
-            .bytes_len()
-            .saturating_add(len)
-            .saturating_add(ELEMENT_OVERHEAD_BYTES);
-        limit.allows_chunk(bytes, self.count() + 1, self.pack.capacity())
-    }
-}
 
 /// A list of several listpacks.
 #[derive(Clone, Debug, Default)]
@@ -64,6 +32,9 @@ pub struct QuickList {
     /// Heap memory of the packs.
     pack_bytes: usize,
     trackers: ListTrackers,
+    compressed: CompressedElements,
+    /// The list would be a single listpack if its elements were plain.
+    pub(super) is_listpack: bool,
 }
 
 impl QuickList {
@@ -84,6 +55,7 @@ impl QuickList {
         size_class(size_of::<Self>())
             + size_class(self.chunks.capacity() * size_of::<ListChunk>())
             + self.pack_bytes
+            + self.compressed.heap_bytes()
     }
 
     /// Appends a listpack as a chunk. An empty one is ignored.
@@ -91,25 +63,41 @@ impl QuickList {
         self.put_chunk(self.chunks.len(), ListChunk::of(pack));
     }
 
-    /// The listpacks in order.
-    pub(crate) fn packs(&self) -> impl Iterator<Item = Pack<'_>> {
-        self.chunks.iter().map(|chunk| chunk.pack.as_pack())
+    pub(super) fn chunk_count(&self) -> usize {
+        self.chunks.len()
+    }
+
+    /// The listpack of a chunk, with plain elements.
+    pub(super) fn plain_pack(&self, number: usize) -> Cow<'_, [u8]> {
+        self.chunks[number].plain_pack(&self.compressed)
+    }
+
+    /// Whether there is only one chunk, which is within `limit` with `count` more elements of
+    /// `bytes` in total.
+    pub(super) fn is_single_chunk_within(
+        &self,
+        limit: ChunkLimit,
+        count: usize,
+        bytes: usize,
+    ) -> bool {
+        self.chunks.len() == 1 && limit.allows(self.chunks[0].plain_len() + bytes, self.len + count)
     }
 
     /// Removes and returns the only chunk if it is within `limit`. Returns an empty pack if there
-    /// is no chunk.
+    /// is no chunk. A converted chunk stays, and the list then stands for a single listpack.
     pub(super) fn take_single_chunk(&mut self, limit: ChunkLimit) -> Option<PackBuf> {
-        match self.chunks.len() {
-            0 => Some(PackBuf::new()),
-            1 => {
-                let only = self.chunks.front()?;
-                if !limit.allows(only.pack.bytes_len(), only.count()) {
-                    return None;
-                }
-                self.take_chunk(0).map(|chunk| chunk.pack)
-            }
-            _ => None,
+        if self.chunks.is_empty() {
+            return Some(PackBuf::new());
         }
+        if !self.is_single_chunk_within(limit, 0, 0) {
+            return None;
+        }
+        if self.chunks[0].is_converted() {
+            self.is_listpack = true;
+            self.trackers = ListTrackers::default();
+            return None;
+        }
+        self.take_chunk(0).map(|chunk| chunk.pack)
     }
 
     /// Prefetches one more level on the path to both ends. Call it with `step` 0, 1, … until it
@@ -143,8 +131,10 @@ impl QuickList {
     #[inline]
     pub(super) fn take(&mut self, end: ListEnd, emit: impl FnOnce(Element<'_>)) -> bool {
         let outer = self.end_chunk(end);
-        let left = self.edit_chunk(outer, |chunk| {
-            if !take_end(&mut chunk.pack, end, emit) {
+        let left = self.edit_chunk(outer, |chunk, compressed| {
+            if chunk.is_converted() {
+                chunk.take_converted(end, compressed, emit)?;
+            } else if !take_end(&mut chunk.pack, end, emit) {
                 return None;
             }
             chunk.count -= 1;
@@ -184,7 +174,12 @@ impl QuickList {
             let Some(at) = pack.seek(inner as i64) else {
                 return;
             };
-            left -= pack.visit(at, left.min(chunk.count() - inner), &mut *visit);
+            let count = left.min(chunk.count() - inner);
+            left -= if chunk.is_converted() {
+                pack.visit(at, count, |stored| visit(decode(stored, &self.compressed)))
+            } else {
+                pack.visit(at, count, &mut *visit)
+            };
             if left == 0 {
                 return;
             }
@@ -196,14 +191,14 @@ impl QuickList {
     #[inline]
     pub(super) fn push(&mut self, end: ListEnd, text: &[u8], limit: ChunkLimit) {
         let outer = self.end_chunk(end);
-        let added = self.edit_chunk(outer, |chunk| {
+        let added = self.edit_chunk(outer, |chunk, _| {
             if !chunk.fits(text.len(), limit) {
                 return false;
             }
-            match end {
-                ListEnd::Left => chunk.pack.push_front(text),
-                ListEnd::Right => chunk.pack.push_back(text),
-            }
+            chunk.store(text, |pack, text| match end {
+                ListEnd::Left => pack.push_front(text),
+                ListEnd::Right => pack.push_back(text),
+            });
             chunk.count += 1;
             true
         });
@@ -221,9 +216,11 @@ impl QuickList {
 
     /// The element at `index`; negative indexes count from the tail.
     pub(super) fn get(&self, index: i64) -> Option<Element<'_>> {
-        let (chunk, inner) = self.locate(self.resolve(index)?)?;
-        let pack = self.chunks.get(chunk)?.pack.as_pack();
-        pack.seek(inner as i64).map(|at| pack.get(at))
+        let (number, inner) = self.locate(self.resolve(index)?)?;
+        let chunk = self.chunks.get(number)?;
+        let pack = chunk.pack.as_pack();
+        let stored = pack.get(pack.seek(inner as i64)?);
+        Some(chunk.element(stored, &self.compressed))
     }
 
     fn resolve(&self, index: i64) -> Option<usize> {
@@ -263,9 +260,12 @@ impl QuickList {
     }
 
     pub(super) fn iter(&self) -> QuickListIter<'_> {
-        let nothing = Pack::from_trusted(b"").iter();
+        let nothing = ChunkIter {
+            stored: Pack::from_trusted(b"").iter(),
+            compressed: None,
+        };
         QuickListIter {
-            chunks: &self.chunks,
+            list: self,
             next: 0,
             end: self.chunks.len(),
             front: nothing.clone(),
@@ -273,17 +273,29 @@ impl QuickList {
         }
     }
 
+    #[inline]
+    fn iter_chunk(&self, number: usize) -> Option<ChunkIter<'_>> {
+        let chunk = self.chunks.get(number)?;
+        Some(ChunkIter {
+            stored: chunk.pack.as_pack().iter(),
+            compressed: chunk.is_converted().then_some(&self.compressed),
+        })
+    }
+
     /// The elements from index `start` on.
     pub(super) fn iter_from(&self, start: usize) -> QuickListIter<'_> {
         let mut iter = self.iter();
         if let Some((number, inner)) = self.locate(start)
-            && let Some(chunk) = self.chunks.get(number)
+            && let Some(front) = self.iter_chunk(number)
         {
-            let pack = chunk.pack.as_pack();
+            let pack = self.chunks[number].pack.as_pack();
             iter.next = number + 1;
-            iter.front = pack
-                .seek(inner as i64)
-                .map_or(iter.front, |at| pack.iter_from(at));
+            if let Some(at) = pack.seek(inner as i64) {
+                iter.front = ChunkIter {
+                    stored: pack.iter_from(at),
+                    ..front
+                };
+            }
         } else {
             iter.next = iter.end;
         }
@@ -295,10 +307,12 @@ impl QuickList {
         let Some((number, inner)) = self.resolve(index).and_then(|index| self.locate(index)) else {
             return false;
         };
-        let replaced = self.edit_chunk(number, |chunk| {
+        let replaced = self.edit_chunk(number, |chunk, compressed| {
             let at = chunk.pack.as_pack().seek(inner as i64)?;
-            if chunk.count == 1 || chunk.fits(text.len(), limit) {
-                chunk.pack.replace(at, text);
+            let fits = chunk.count == 1 || chunk.fits(text.len(), limit);
+            chunk.release(at, 1, compressed);
+            if fits {
+                chunk.store(text, |pack, text| _ = pack.replace(at, text));
                 return Some(true);
             }
             chunk.pack.remove(at, 1);
@@ -331,7 +345,7 @@ impl QuickList {
     ) -> bool {
         let found = self.chunks.iter().enumerate().find_map(|(number, chunk)| {
             let pack = chunk.pack.as_pack();
-            let at = pack.find(pack.first()?, pivot, 0)?;
+            let at = chunk.find(pivot, &self.compressed)?;
             Some((
                 number,
                 if side == ListEnd::Left {
@@ -372,16 +386,11 @@ impl QuickList {
         while left > 0 && removed < count {
             left -= 1;
             // An edit counts as a change of the chunk, which would then be sent to the replicas.
-            let has_match = self.chunks.get(number).is_some_and(|chunk| {
-                let pack = chunk.pack.as_pack();
-                pack.first()
-                    .is_some_and(|first| pack.find(first, text, 0).is_some())
-            });
+            let chunk = self.chunks.get(number);
+            let has_match = chunk.is_some_and(|chunk| chunk.find(text, &self.compressed).is_some());
 
-            let remove_matches = |chunk: &mut ListChunk| {
-                let here = remove_from(&mut chunk.pack, wanted, from, count - removed);
-                chunk.count -= here as u32;
-                here
+            let remove_matches = |chunk: &mut ListChunk, compressed: &mut CompressedElements| {
+                chunk.remove(wanted, from, count - removed, compressed)
             };
             let here = if has_match {
                 self.edit_chunk(number, remove_matches).unwrap_or(0)
@@ -419,12 +428,13 @@ impl QuickList {
             return;
         };
         while left > 0 {
-            let removed = self.edit_chunk(number, |chunk| {
+            let removed = self.edit_chunk(number, |chunk, compressed| {
                 let here = left.min(chunk.count() - inner);
-                if here < chunk.count()
-                    && let Some(at) = chunk.pack.as_pack().seek(inner as i64)
-                {
-                    chunk.pack.remove(at, here);
+                if let Some(at) = chunk.pack.as_pack().seek(inner as i64) {
+                    chunk.release(at, here, compressed);
+                    if here < chunk.count() {
+                        chunk.pack.remove(at, here);
+                    }
                 }
                 chunk.count -= here as u32;
                 here
@@ -461,17 +471,12 @@ impl QuickList {
 
         match at {
             Some(at) if here => {
-                self.add_element(number, |pack| {
-                    pack.insert_before(at, text);
-                });
+                self.add_element(number, text, |pack, text| _ = pack.insert_before(at, text));
             }
-            None if here => self.add_element(number, |pack| pack.push_back(text)),
+            None if here => self.add_element(number, text, PackBuf::push_back),
             Some(at) if Some(at) != first => {
-                if let Some(behind) = self.edit_chunk(number, |chunk| chunk.split_off(at)) {
-                    self.len -= behind.count();
-                    self.put_chunk(number + 1, behind);
-                    self.insert_between(number + 1, text, limit);
-                }
+                self.split_chunk(number, at);
+                self.insert_between(number + 1, text, limit);
                 self.join(number + 1, limit);
                 if let Some(before) = number.checked_sub(1) {
                     self.join(before, limit);
@@ -489,11 +494,21 @@ impl QuickList {
             |chunk: Option<&ListChunk>| chunk.is_some_and(|chunk| chunk.fits(text.len(), limit));
         let before = number.wrapping_sub(1);
         if fits(self.chunks.get(before)) {
-            self.add_element(before, |pack| pack.push_back(text));
+            self.add_element(before, text, PackBuf::push_back);
         } else if fits(self.chunks.get(number)) {
-            self.add_element(number, |pack| pack.push_front(text));
+            self.add_element(number, text, PackBuf::push_front);
         } else {
             self.put_chunk(number, ListChunk::single(text));
+        }
+    }
+
+    /// Moves the element at `at` and all behind it to a new chunk.
+    fn split_chunk(&mut self, number: usize, at: PackOffset) {
+        if let Some(behind) =
+            self.edit_chunk(number, |chunk, compressed| chunk.split_off(at, compressed))
+        {
+            self.len -= behind.count();
+            self.put_chunk(number + 1, behind);
         }
     }
 
@@ -503,24 +518,21 @@ impl QuickList {
         else {
             return false;
         };
-        let bytes = one.pack.bytes_len().saturating_add(other.pack.bytes_len());
-        if !limit.allows_chunk(bytes, one.count() + other.count(), one.pack.capacity()) {
+        let bytes = one.plain_len() + other.plain_len();
+        if !limit.allows_chunk(bytes, one.count() + other.count(), one.plain_len()) {
             return false;
         }
         if let Some(other) = self.take_chunk(number + 1) {
-            self.edit_chunk(number, |chunk| {
-                chunk.pack.append(other.pack.as_pack());
-                chunk.count += other.count;
-            });
             self.len += other.count();
+            self.edit_chunk(number, |chunk, compressed| chunk.append(other, compressed));
         }
         true
     }
 
     /// Adds one element to a chunk.
-    fn add_element(&mut self, number: usize, how: impl FnOnce(&mut PackBuf)) {
-        self.edit_chunk(number, |chunk| {
-            how(&mut chunk.pack);
+    fn add_element(&mut self, number: usize, text: &[u8], how: impl FnOnce(&mut PackBuf, &[u8])) {
+        self.edit_chunk(number, |chunk, _| {
+            chunk.store(text, how);
             chunk.count += 1;
         });
         self.len += 1;
@@ -532,6 +544,7 @@ impl QuickList {
             self.pack_bytes += chunk.pack.capacity_bytes();
             let number = number.min(self.chunks.len());
             self.mark_inserted(number);
+            self.follow_insertion(number);
             self.chunks.insert(number, chunk);
         }
     }
@@ -539,6 +552,7 @@ impl QuickList {
     fn take_chunk(&mut self, number: usize) -> Option<ListChunk> {
         self.mark_removed(number);
         let chunk = self.chunks.remove(number)?;
+        self.follow_removal(number);
         self.len -= chunk.count();
         self.pack_bytes -= chunk.pack.capacity_bytes();
         if self.chunks.len() * 4 <= self.chunks.capacity() {
@@ -560,11 +574,15 @@ impl QuickList {
 
     /// Edits a chunk and updates `pack_bytes`. The caller updates `len`.
     #[inline]
-    fn edit_chunk<R>(&mut self, number: usize, how: impl FnOnce(&mut ListChunk) -> R) -> Option<R> {
+    fn edit_chunk<R>(
+        &mut self,
+        number: usize,
+        how: impl FnOnce(&mut ListChunk, &mut CompressedElements) -> R,
+    ) -> Option<R> {
         self.mark_changed(number);
         let chunk = self.chunks.get_mut(number)?;
         let before = chunk.pack.capacity();
-        let result = how(chunk);
+        let result = how(chunk, &mut self.compressed);
         let after = chunk.pack.capacity();
         if after != before {
             self.pack_bytes = self.pack_bytes - size_class(before) + size_class(after);
@@ -585,10 +603,10 @@ impl QuickList {
     #[cfg(test)]
     pub(super) fn validate(&self) {
         for chunk in &self.chunks {
-            assert!(Pack::from_untrusted(chunk.pack.as_pack().bytes()).is_some());
-            assert_eq!(chunk.pack.as_pack().len(), chunk.count());
-            assert!(chunk.count > 0, "an empty chunk");
+            chunk.validate(&self.compressed);
         }
+        self.compressed.validate(self.iter());
+        assert!(!self.is_listpack || self.chunks.len() == 1);
         assert_eq!(
             self.chunks.iter().map(ListChunk::count).sum::<usize>(),
             self.len
@@ -603,24 +621,38 @@ impl QuickList {
     }
 }
 
-impl ListChunk {
-    fn split_off(&mut self, at: PackOffset) -> Self {
-        let behind = Self::of(self.pack.split_off(at));
-        self.count -= behind.count;
-        behind
+/// Elements of one chunk.
+#[derive(Clone, Debug)]
+struct ChunkIter<'a> {
+    stored: listpack::PackIter<'a>,
+    /// Present if the chunk is converted.
+    compressed: Option<&'a CompressedElements>,
+}
+
+impl<'a> ChunkIter<'a> {
+    #[inline]
+    fn take(&mut self, end: ListEnd) -> Option<Element<'a>> {
+        let stored = match end {
+            ListEnd::Left => self.stored.next()?,
+            ListEnd::Right => self.stored.next_back()?,
+        };
+        Some(
+            self.compressed
+                .map_or(stored, |compressed| decode(stored, compressed)),
+        )
     }
 }
 
 /// Elements of a quicklist in order, from either end.
 #[derive(Clone, Debug)]
 pub struct QuickListIter<'a> {
-    chunks: &'a VecDeque<ListChunk>,
+    list: &'a QuickList,
     /// Chunks in `next..end` are not iterated yet. `front` and `back` hold the rest of the chunks
     /// around them.
     next: usize,
     end: usize,
-    front: listpack::PackIter<'a>,
-    back: listpack::PackIter<'a>,
+    front: ChunkIter<'a>,
+    back: ChunkIter<'a>,
 }
 
 impl<'a> Iterator for QuickListIter<'a> {
@@ -629,13 +661,13 @@ impl<'a> Iterator for QuickListIter<'a> {
     #[inline]
     fn next(&mut self) -> Option<Element<'a>> {
         loop {
-            if let Some(element) = self.front.next() {
+            if let Some(element) = self.front.take(ListEnd::Left) {
                 return Some(element);
             }
             if self.next >= self.end {
-                return self.back.next();
+                return self.back.take(ListEnd::Left);
             }
-            self.front = self.chunks.get(self.next)?.pack.as_pack().iter();
+            self.front = self.list.iter_chunk(self.next)?;
             self.next += 1;
         }
     }
@@ -645,14 +677,14 @@ impl DoubleEndedIterator for QuickListIter<'_> {
     #[inline]
     fn next_back(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some(element) = self.back.next_back() {
+            if let Some(element) = self.back.take(ListEnd::Right) {
                 return Some(element);
             }
             if self.next >= self.end {
-                return self.front.next_back();
+                return self.front.take(ListEnd::Right);
             }
             self.end -= 1;
-            self.back = self.chunks.get(self.end)?.pack.as_pack().iter();
+            self.back = self.list.iter_chunk(self.end)?;
         }
     }
 }
