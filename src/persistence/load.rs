@@ -30,7 +30,7 @@ use larder_rdb::section::{self, Section, SectionReader, Trailer};
 use larder_rdb::skipped::SkippedKeys;
 use larder_resp::args::OwnedArgs;
 use larder_store::capture::load::{LOADED_PER_STEP, LoadedKey};
-use larder_store::compression::elements::{Arrival, ArrivingKey};
+use larder_store::compression::elements::arrival::{Arrival, ArrivingKey};
 use larder_store::compression::exchange::{DICTIONARY_FIELD, Dictionaries};
 use larder_store::db::put::NewValue;
 use larder_store::transfer::journal::Journal;

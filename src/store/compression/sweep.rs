@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 
 use super::codec::BLOCK_BYTES_MAX;
 use super::compressor::{SweepCursor, SweepScope, Unswept, goes_by_elements};
-use super::elements::{ElementConverter, PACE, VISIT_BYTES};
+use super::elements::converter::{ElementConverter, PACE, VISIT_BYTES};
 use crate::db::Db;
 use crate::db::compress::NewCompressedValue;
 use crate::entry;

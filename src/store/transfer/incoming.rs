@@ -16,7 +16,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::{Attributes, AttributesBuf, Freshness};
-use crate::compression::elements::{Arrival, ArrivingKey};
+use crate::compression::elements::arrival::{Arrival, ArrivingKey};
 use crate::compression::{DetachedValue, Dictionary};
 use crate::db::put::NewValue;
 use crate::db::{Db, Found};

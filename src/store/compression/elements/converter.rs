@@ -1,28 +1,20 @@
-//! Compression of the [elements](crate::value::compressed) of lists, and of hashes that are not
-//! compressed as a whole.
-//!
-//! Edits store plain elements, and the sweep converts them. So a job that leaves its queue soon is
-//! never compressed. A collection that arrives as a whole is converted at once, and a large one
-//! while it arrives, because its plain form may be several times the limit.
+//! Gives each element of a collection the form that its database wants.
 
 use std::sync::Arc;
 
-use super::codec::{BLOCK_BYTES_MAX, Dictionary};
-use super::compressor::Compressor;
+use crate::compression::codec::{BLOCK_BYTES_MAX, Dictionary};
+use crate::compression::compressor::Compressor;
 use crate::db::Db;
 use crate::key::Key;
-use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use crate::value::Value;
 use crate::value::compressed::{Compressible, Converter, ElementDictionary, NewForm};
 use crate::value::list::List;
 use crate::value::listpack::{Element, Pack};
 
 /// An entry or element that needs no conversion counts as this many bytes of work.
-pub(super) const VISIT_BYTES: usize = 16;
+pub(in crate::compression) const VISIT_BYTES: usize = 16;
 /// The bytes that are converted for each byte of growth.
-pub(super) const PACE: usize = 4;
-/// An arriving collection is converted whenever it has grown by this much.
-const ARRIVAL_STEP_BYTES: usize = 64 * 1024;
+pub(in crate::compression) const PACE: usize = 4;
 /// Work for a collection that is stored as a whole. The sweep does the rest.
 const PUT_BYTES_MAX: usize = 2 * BLOCK_BYTES_MAX;
 /// About the memory that a short list needs in addition once it has a compressed element.
@@ -39,19 +31,19 @@ impl ElementDictionary for Dictionary {
 }
 
 /// Gives the elements of one key the form that its database wants, and counts that work.
-pub(super) struct ElementConverter<'a> {
+pub(in crate::compression) struct ElementConverter<'a> {
     compressor: &'a mut Compressor,
     is_exempt: bool,
     /// Whether an element may become longer.
-    pub(super) may_grow: bool,
+    pub(in crate::compression) may_grow: bool,
     /// Whether the plain elements are new, so that the schedule counts them as written.
-    pub(super) counts_writes: bool,
+    pub(in crate::compression) counts_writes: bool,
     visits: usize,
     converted_bytes: usize,
 }
 
 impl<'a> ElementConverter<'a> {
-    pub(super) fn new(compressor: &'a mut Compressor, key: &[u8]) -> Self {
+    pub(in crate::compression) fn new(compressor: &'a mut Compressor, key: &[u8]) -> Self {
         Self {
             is_exempt: compressor.is_exempt(key),
             compressor,
@@ -63,7 +55,7 @@ impl<'a> ElementConverter<'a> {
     }
 
     /// The work so far, in plain bytes that take as long.
-    pub(super) fn work_bytes(&self) -> usize {
+    pub(in crate::compression) fn work_bytes(&self) -> usize {
         self.visits * VISIT_BYTES + self.converted_bytes
     }
 
@@ -85,7 +77,11 @@ impl<'a> ElementConverter<'a> {
 
     /// Continues the pass over a collection for about `bytes` of work. Returns whether it has
     /// ended.
-    pub(super) fn run(&mut self, collection: &mut dyn Compressible, bytes: usize) -> bool {
+    pub(in crate::compression) fn run(
+        &mut self,
+        collection: &mut dyn Compressible,
+        bytes: usize,
+    ) -> bool {
         if !self.compresses() && !self.has_outdated(collection) {
             collection.restart_pass();
             return true;
@@ -99,7 +95,7 @@ impl<'a> ElementConverter<'a> {
     }
 
     /// The list of a single listpack with compressed elements, if that takes less memory.
-    pub(super) fn short_list(&mut self, pack: Pack<'_>) -> Option<List> {
+    pub(in crate::compression) fn short_list(&mut self, pack: Pack<'_>) -> Option<List> {
         let takes_all = self.compressor.takes_all();
         let bytes = pack.bytes().len();
         if bytes < 2 * LIST_OVERHEAD_BYTES && !takes_all {
@@ -196,83 +192,5 @@ impl Db {
             self.compressor.unswept.has_outdated = true;
         }
         has_ended
-    }
-}
-
-/// Compresses a large collection while it arrives from a file or from another node.
-#[derive(Debug, Default)]
-pub struct Arrival {
-    /// The size of the collection at the last step.
-    plain_bytes: usize,
-    /// Its size at the last training.
-    trained_bytes: usize,
-}
-
-/// The key of an arriving collection.
-#[derive(Clone, Copy)]
-pub struct ArrivingKey<'a> {
-    pub keyspace: &'a Keyspace,
-    pub db: usize,
-    pub name: &'a [u8],
-}
-
-impl Arrival {
-    /// Converts in proportion to the growth of the collection. The caller must hold no lock.
-    pub fn follow(&mut self, key: ArrivingKey<'_>, collection: &mut dyn Compressible) {
-        let grown_bytes = collection.plain_bytes().saturating_sub(self.plain_bytes);
-        if grown_bytes < ARRIVAL_STEP_BYTES {
-            return;
-        }
-        let Some(mut compressor) = key.compressor(collection) else {
-            return;
-        };
-
-        ElementConverter::new(&mut compressor, key.name).run(collection, PACE * grown_bytes);
-        self.plain_bytes = collection.plain_bytes();
-    }
-
-    /// As [`Self::follow`], for a thread that may wait. If the collection lacks room and there is
-    /// no dictionary, it trains one on the elements.
-    pub fn follow_load(&mut self, key: ArrivingKey<'_>, collection: &mut dyn Compressible) {
-        let bytes = collection.stored_bytes();
-        if bytes > (2 * self.trained_bytes).max(ARRIVAL_STEP_BYTES)
-            && key.keyspace.dictionary_name().is_none()
-            && key.keyspace.would_be_nearly_full(bytes)
-        {
-            self.trained_bytes = bytes;
-            if key
-                .compressor(collection)
-                .is_some_and(|it| !it.is_exempt(key.name))
-            {
-                key.keyspace.train_on(collection);
-            }
-            self.finish_load(key, collection);
-        }
-        self.follow(key, collection);
-    }
-
-    /// Converts all that is left of a large collection.
-    pub fn finish_load(&self, key: ArrivingKey<'_>, collection: &mut dyn Compressible) {
-        if self.plain_bytes > 0
-            && let Some(mut compressor) = key.compressor(collection)
-        {
-            collection.restart_pass();
-            ElementConverter::new(&mut compressor, key.name).run(collection, usize::MAX);
-        }
-    }
-}
-
-impl ArrivingKey<'_> {
-    /// A copy of the key's compressor, for work without a lock; `None` if the shard is busy.
-    fn compressor(self, collection: &dyn Compressible) -> Option<Compressor> {
-        let keyspace = self.keyspace;
-        if keyspace.would_be_nearly_full(collection.stored_bytes()) {
-            keyspace.require_compression();
-        }
-
-        let number = keyspace.map_of(self.db).key(self.name).shard;
-        let mut shard = keyspace.try_lock_for(number, BACKGROUND_LOCK_WAIT)?;
-        keyspace.update_shard(number, &mut shard);
-        Some(shard.db(self.db).compressor.detached())
     }
 }
