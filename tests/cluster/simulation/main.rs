@@ -799,5 +799,5 @@ fn main() -> ExitCode {
         })
     };
     trials.extend(SCRIPTS.iter().map(trial_of));
-    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
+    process::with_running_clock(|| libtest_mimic::run(&Arguments::from_args(), trials)).exit_code()
 }
