@@ -3,7 +3,7 @@
 //!
 //! They have no sockets, tasks, clock or randomness. So all nodes reach the same decision from the
 //! same input, and the models and simulations of the tests run the production code. `src/peer`
-//! executes the decisions. `README.md` explains the design and defines the rules R1 to R21, to
+//! executes the decisions. `README.md` explains the design and defines the rules R1 to R19, to
 //! which the code refers.
 //!
 //! - [`id`]: ids of nodes and clusters.

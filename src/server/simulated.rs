@@ -50,7 +50,7 @@ pub async fn serve(hub: Arc<Hub>, mut client_port: AcceptQueue, mut gateway_port
     let acceptor = Acceptor::new(Arc::clone(&hub), Arc::clone(&workers));
     let mut fence = hub.cluster.fences.own();
     loop {
-        // The gateway's queue is closed with its fence, like its listener's backlog (R21).
+        // The gateway's queue is closed with its fence, like its listener's backlog (R19).
         let (accepted, kind) = tokio::select! {
             biased;
             () = fence.wait_until_closed() => {

@@ -1,4 +1,4 @@
-//! Fencing of gateways: a node that was declared dead does nothing more for its old clients (R21).
+//! Fencing of gateways: a node that was declared dead does nothing more for its old clients (R19).
 //!
 //! They have given up, and have gone on at another node. So the owners end the links of that node,
 //! with their blocked commands. When the node itself learns of its death, it ends the connections

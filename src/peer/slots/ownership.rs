@@ -212,7 +212,7 @@ impl SlotOwnership {
             if !takes_nothing_from(self.process, &installed, &newest) {
                 return false;
             }
-            // Neither reads from an outdated copy nor the links of a dead node (R21) may outlast
+            // Neither reads from an outdated copy nor the links of a dead node (R19) may outlast
             // the present lease.
             cluster
                 .router

@@ -387,7 +387,7 @@ impl Acceptor {
     ///
     /// The kernel completes connections and stores their requests even while the process is
     /// suspended. So a connection gets a fence that was taken before it entered the backlog,
-    /// however late it reaches its worker (R21).
+    /// however late it reaches its worker (R19).
     async fn run_gateway(&mut self, listener: std::net::TcpListener) -> io::Result<()> {
         let listener = TcpListener::from_std(listener)?;
         let mut fence = self.hub.cluster.fences.own();

@@ -1,5 +1,5 @@
 //! Applications that cache the rows of a database, and invalidate a row's key after each change
-//! (S11).
+//! (S9).
 //!
 //! A row is a version number. A load reads it at the miss, and writes it to the cache up to some
 //! seconds later. In that time the row may change, and the key's slot may move or fail over. An
@@ -231,7 +231,7 @@ pub fn fill_leases_keep_stale_values_out_under_random_faults(seed: u64) {
         stale_reads,
         ..
     } = world.applications.take().expect("there are applications");
-    assert!(stale_reads.is_empty(), "S11: {stale_reads:#?}");
+    assert!(stale_reads.is_empty(), "S9: {stale_reads:#?}");
     assert!(
         hits > 0 && refused_fills > 0,
         "{hits} hits, {refused_fills} refused fills"

@@ -34,7 +34,7 @@ pub struct Seen {
     pub deaths: u64,
     /// For each slot, the number of times that it has started empty after it had an owner.
     empty_starts: BTreeMap<Slot, u64>,
-    /// The account for S13, if the script reports its writes and faults to it.
+    /// The account for S11, if the script reports its writes and faults to it.
     pub copies: Option<CurrentCopies>,
     /// Whether the nodes are full, so that copies may lack keys, and slots may lack copies.
     pub are_nodes_full: bool,
@@ -83,7 +83,7 @@ impl Seen {
         assert_eq!(
             known,
             digest,
-            "S5: two tables of version {:?}",
+            "S3: two tables of version {:?}",
             table.full_version()
         );
         if !self.clusters.contains(&table.cluster) {
@@ -91,7 +91,7 @@ impl Seen {
         }
         assert!(
             self.clusters.len() < 2,
-            "S8: two clusters: {:?}",
+            "S6: two clusters: {:?}",
             self.clusters
         );
         if table.full_version() > self.newest.full_version() {
@@ -118,7 +118,7 @@ impl Seen {
                 for old in earlier.filter(|old| old.epoch != 0 && old.epoch != range.epoch) {
                     assert!(
                         is_recovery || !may_return(&before, old, hosts),
-                        "S7: {old:?} has started empty"
+                        "S5: {old:?} has started empty"
                     );
                     for slot in
                         (old.start.max(range.start)..=old.end.min(range.end)).filter_map(Slot::new)
@@ -282,7 +282,7 @@ impl Seen {
 }
 
 /// Whether the owner or an in-sync replica of a range still has its keys, and has not been silent
-/// for too long (S7).
+/// for too long (S5).
 fn may_return(table: &SlotTable, range: &SlotRange, hosts: &[Host]) -> bool {
     let mut holders = table.in_sync_members(range).chain(table.owner(range.start));
     holders.any(|holder| {

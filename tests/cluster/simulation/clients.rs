@@ -2,7 +2,7 @@
 //! redirections.
 //!
 //! A command takes effect at once or not at all, so the expected value is always known. There are
-//! three exceptions (S6):
+//! three exceptions (S4):
 //! - A key is missing after its slot has started empty, and its earlier values never return.
 //! - The death of a process may undo the writes that the replicas did not have yet, and no others.
 //! - Full nodes may evict a key at any time.
@@ -141,7 +141,7 @@ impl Clients {
             .contains(&&shown);
             assert!(
                 is_possible,
-                "S6: {key} shows {shown:?} on {} after {words:?}",
+                "S4: {key} shows {shown:?} on {} after {words:?}",
                 host.name
             );
             expected.set(Value::new());
@@ -213,7 +213,7 @@ impl Clients {
         };
         assert!(
             is_valid,
-            "S6: {key} shows {shown:?} on {} and not {:?}; death: {has_death}, empty start: {has_started_empty}",
+            "S4: {key} shows {shown:?} on {} and not {:?}; death: {has_death}, empty start: {has_started_empty}",
             host.name, expected.value
         );
         if shown != expected.value {

@@ -1,4 +1,4 @@
-//! The copies that are current, for S13. This account trusts the slot table when it adds a copy,
+//! The copies that are current, for S11. This account trusts the slot table when it adds a copy,
 //! but not when it removes one.
 //!
 //! A copy ends with a write that it misses, a failure of its node or its path, or a failover of its
@@ -22,7 +22,7 @@ pub struct CurrentCopies {
 }
 
 impl CurrentCopies {
-    /// Checks S13 for the next table, and notes its copies.
+    /// Checks S11 for the next table, and notes its copies.
     pub fn follow(&mut self, before: &SlotTable, table: &SlotTable, hosts: &[Host]) {
         let emptied =
             table.slots_where(|range| range.epoch > before.version && range.continues == 0);
@@ -53,7 +53,7 @@ impl CurrentCopies {
                 let lost = current.intersection(&emptied).to_ranges();
                 assert!(
                     lost.is_empty(),
-                    "S13: {lost:?} have started empty, although {} has them",
+                    "S11: {lost:?} have started empty, although {} has them",
                     member.name
                 );
             }

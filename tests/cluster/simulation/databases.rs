@@ -1,6 +1,6 @@
 //! Transactions in the databases 1 to 15, sent as a gateway sends them. Each one adds 1 to a
 //! counter, a list and a hash whose keys have different hash slots. The three must always be equal,
-//! and no acknowledged transaction may be lost, unless the database has started empty (S12). Every
+//! and no acknowledged transaction may be lost, unless the database has started empty (S10). Every
 //! second transaction is a script.
 
 use larder::base::slot::SpreadDatabase;
@@ -93,7 +93,7 @@ impl DatabaseClient {
         let results: Vec<&str> = reply.strip_prefix("*3\r\n")?.lines().collect();
         assert!(
             results.iter().all(|result| *result == results[0]),
-            "S12: database {database} has {results:?}"
+            "S10: database {database} has {results:?}"
         );
         let value = results[0]
             .trim_start_matches(':')
@@ -108,7 +108,7 @@ impl DatabaseClient {
         let is_kept = value > last.value || count.empty_starts > last.empty_starts;
         assert!(
             is_kept && value <= self.executed,
-            "S12: database {database} has {count:?} after {last:?}"
+            "S10: database {database} has {count:?} after {last:?}"
         );
         Some((HeldReply::new(hub, &mut session), count))
     }

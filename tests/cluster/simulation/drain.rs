@@ -34,7 +34,7 @@ impl World {
             .expect("the process runs")
             .local()
             .departed();
-        self.wait(LEAVE_MS, "S9: the drained node has left", |_| {
+        self.wait(LEAVE_MS, "S7: the drained node has left", |_| {
             *departed.borrow()
         });
     }

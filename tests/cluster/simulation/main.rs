@@ -11,20 +11,20 @@
 //!
 //! - S1: No two nodes serve the same slot at the same time, each by its own clock.
 //! - S2: All in-sync replicas have a write as soon as no reply would wait for it any more.
-//! - S5: Each version stands for one slot table.
-//! - S6: A string, counter, list, hash or lock has exactly the value that its commands have given
+//! - S3: Each version stands for one slot table.
+//! - S4: A string, counter, list, hash or lock has exactly the value that its commands have given
 //!   it. The [clients](clients) name the exceptions.
-//! - S7: No slot starts empty while a node with its keys may still return (R13).
-//! - S8: There is one cluster.
-//! - S9: After all faults have ended, each slot is served by the node that the placement chose, and
+//! - S5: No slot starts empty while a node with its keys may still return (R13).
+//! - S6: There is one cluster.
+//! - S7: After all faults have ended, each slot is served by the node that the placement chose, and
 //!   has all its replicas. There is one leader and no sick node, and published messages reach all
 //!   nodes.
-//! - S10: Published messages arrive at most once, in the order of their publisher.
-//! - S11: With fill leases, no read returns a value that an acknowledged DEL or PURGE has
+//! - S8: Published messages arrive at most once, in the order of their publisher.
+//! - S9: With fill leases, no read returns a value that an acknowledged DEL or PURGE has
 //!   invalidated. A [script](caching) checks this.
-//! - S12: In the [databases](databases) 1 to 15, no transaction or script is kept in part, and no
+//! - S10: In the [databases](databases) 1 to 15, no transaction or script is kept in part, and no
 //!   acknowledged one is lost.
-//! - S13: No slot starts empty while a running node or its snapshot has a current copy. S7 checks
+//! - S11: No slot starts empty while a running node or its snapshot has a current copy. S5 checks
 //!   the copies that the slot table lists, and the [operator](operator) those that it should list.
 //!
 //! Two tests inject random faults. The others follow a script, and some of them assert the promised
@@ -524,7 +524,7 @@ impl World {
         while !self.publishers.reach_all_nodes(&self.hosts, since) {
             assert!(
                 (self.steps - began) * STEP_MS < HEAR_MS,
-                "S9: messages do not reach all nodes"
+                "S7: messages do not reach all nodes"
             );
             self.pass(100);
         }
@@ -541,7 +541,7 @@ impl World {
                 Some(missing) => {
                     assert!(
                         took_ms < longest_ms,
-                        "S9: {took_ms} ms after the last fault: {missing}"
+                        "S7: {took_ms} ms after the last fault: {missing}"
                     );
                 }
             }
@@ -587,7 +587,7 @@ fn play(seed: u64, is_verbose: bool, replicas: u8) -> Summary {
     let settled_ms = world.settle(refusal_ms + SETTLE_MS);
     world.clients.read_all(&world.hosts, &world.seen);
     world.wait_for_delivery();
-    world.wait(RETURN_MS, "S9: all sick nodes return", |world| {
+    world.wait(RETURN_MS, "S7: all sick nodes return", |world| {
         !world.seen.has_sick_member()
     });
     world.log(&format!("settled after {settled_ms} ms"));

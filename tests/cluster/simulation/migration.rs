@@ -254,7 +254,7 @@ fn play(seed: u64, role: Role, step: Step, replicas: u8, has_disks: bool) -> Opt
     while world.seen.missing(&world.hosts).is_some() {
         assert!(
             world.steps < until,
-            "S9: without the dead node: {:?}",
+            "S7: without the dead node: {:?}",
             world.seen.missing(&world.hosts)
         );
         world.step();
@@ -272,7 +272,7 @@ fn play(seed: u64, role: Role, step: Step, replicas: u8, has_disks: bool) -> Opt
                 assert_eq!(reply, "$-1\r\n", "{name}");
                 assert!(
                     replicas == 0 && dead.owned.contains(slot_of(name.as_bytes())),
-                    "S6: {name} is lost, although a node with its slot is alive"
+                    "S4: {name} is lost, although a node with its slot is alive"
                 );
                 lost += 1;
             }

@@ -1,6 +1,6 @@
 //! An operator takes random steps: stops and starts in any order and with any gap, replacements in
 //! a row, copied directories, and paths that stay cut. The [current copies](crate::current_copies)
-//! check S13 at each slot table.
+//! check S11 at each slot table.
 
 use std::collections::BTreeMap;
 
@@ -35,8 +35,8 @@ enum Writes {
     None,
     /// Some keys change after a node has stopped.
     Few,
-    /// Clients write in all pauses. They may miss any copy, so S13 covers only those in the slot
-    /// table (S7).
+    /// Clients write in all pauses. They may miss any copy, so S11 covers only those in the slot
+    /// table (S5).
     Many,
 }
 
@@ -317,7 +317,7 @@ impl Operator {
             } else {
                 format!("${}\r\n{value}\r\n", value.len())
             };
-            assert_eq!(reply, expected, "S6: {key}");
+            assert_eq!(reply, expected, "S4: {key}");
         }
     }
 }

@@ -89,7 +89,7 @@ impl Publishers {
                     .or_default();
                 assert!(
                     number > *last,
-                    "S10: {listener:?} heard {number} of {publisher:?} after {last}"
+                    "S8: {listener:?} heard {number} of {publisher:?} after {last}"
                 );
                 *last = number;
                 self.delivered += 1;

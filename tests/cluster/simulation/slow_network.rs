@@ -83,7 +83,7 @@ pub fn a_slow_and_lossy_network_causes_no_failover(seed: u64) {
         while !world.publishers.reach_all_nodes(&world.hosts, since) {
             assert!(
                 world.now_ms() - sent_ms < SETTLE_MS,
-                "S9: messages do not reach all nodes"
+                "S7: messages do not reach all nodes"
             );
             world.pass_slowly();
         }

@@ -1,4 +1,4 @@
-//! A gateway that was declared dead does nothing more for its old clients (R21).
+//! A gateway that was declared dead does nothing more for its old clients (R19).
 
 use super::{LONG_HOLD, connect, start};
 use support::cluster::SHORT_TIMEOUT;

@@ -7,7 +7,7 @@
 //!
 //! - G1: a failover loses no acknowledged overwrite or deletion. Only a write that its client has
 //!   given up may follow it. A write that has only created its key may be lost.
-//! - G2: a write that was left at a gateway which is declared dead follows no later one (R21).
+//! - G2: a write that was left at a gateway which is declared dead follows no later one (R19).
 //! - G3: no request gets an error.
 //! - G4: the transactions and scripts of [further clients](super::random) run whole or not at all.
 //! - G5: clients with [pipelines](super::pipelines) get the replies of their model.
