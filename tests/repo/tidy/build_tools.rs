@@ -62,9 +62,7 @@ fn the_image_and_the_pages_name_the_rust_version() {
         "docs/CONTRIBUTING.md",
         "docs/guides/install.md",
     ] {
-        assert!(
-            read(page).contains(&requirement),
-            "{page} lacks '{requirement}'"
-        );
+        let text = read(page).replace('\n', " ");
+        assert!(text.contains(&requirement), "{page} lacks '{requirement}'");
     }
 }

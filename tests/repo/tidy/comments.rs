@@ -4,7 +4,7 @@ use super::scan::texts;
 use super::{Source, assert_none, sources};
 
 /// rustfmt's default width.
-const COLUMNS_MAX: usize = 100;
+pub const COLUMNS_MAX: usize = 100;
 
 #[test]
 fn comments_are_wrapped() {

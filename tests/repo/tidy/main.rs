@@ -1,5 +1,5 @@
 //! Rules that no compiler checks: import cycles within a crate, lengths, style, banned calls, and
-//! the links of the pages.
+//! the links and the wrapping of the pages.
 //!
 //! Every rule reads raw text and knows neither macros nor types.
 //! Each rule also has a test with a violation that it must find.
@@ -19,6 +19,7 @@ mod pages;
 #[allow(dead_code, reason = "other test programs use the rest")]
 #[path = "../../support/paths.rs"]
 mod paths;
+mod prose;
 mod scan;
 mod style;
 
