@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use crate::node::Node;
-use crate::replication::streams::Reach;
+use crate::replication::primary::Reach;
 use crate::rpc::client::RpcError;
 use crate::rpc::message::{RpcRequest, RpcResponse};
 use crate::transport::pool::LinkError;

@@ -13,12 +13,12 @@
 //! - `repair`: repairs copies through the log, after a restart or a step of a clock
 //! - `clock_steps`: repairs the TTLs of copies after a step of a wall clock
 //! - `error`: reasons why a copy or a hand-over fails
-//! - `streams`: the slots of each replica, and the streams of each worker
+//! - `primary`: the slots of each replica, and the streams of each worker
 //! - `stream`: the changesets that one replica has of one worker's shards
 //! - `lag`: the changesets without which a replica lags
 //!
 //! Replica:
-//! - `receiver`: applies and acknowledges the changes of each stream, in order
+//! - `replica`: applies and acknowledges the changes of each stream, in order
 //! - `incoming_copy`: receives a first copy
 //! - `primary_clock`: the time at the primary, by which expirations are converted
 //!
@@ -53,9 +53,9 @@ pub(crate) mod in_sync;
 pub mod incoming_copy;
 pub mod journals;
 mod lag;
+pub mod primary;
 mod primary_clock;
-pub mod receiver;
 pub(crate) mod repair;
+pub mod replica;
 pub(crate) mod sender;
 pub mod stream;
-pub mod streams;

@@ -22,8 +22,8 @@ use tokio::task::{JoinHandle, yield_now};
 use tokio::time::{Sleep, sleep};
 
 use crate::node::Node;
-use crate::replication::streams::LeftShards;
-use crate::replication::streams::share::{RESTING_CHECK, Share};
+use crate::replication::primary::LeftShards;
+use crate::replication::primary::share::{RESTING_CHECK, Share};
 use crate::task_yield::LOCK_WAIT;
 use larder_base::clock::MonoTime;
 use larder_store::keyspace::Keyspace;

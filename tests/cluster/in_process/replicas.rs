@@ -21,7 +21,7 @@ use larder::peer::replication::anti_entropy;
 use larder::peer::replication::changesets::{
     Acknowledgement, ChangesetPart, MessageHeader, put_change,
 };
-use larder::peer::replication::receiver::ReplicaReceiver;
+use larder::peer::replication::replica::ReplicaReceiver;
 use larder::peer::replication::stream::MESSAGE_BYTES;
 use larder::peer::rpc::message::{self, RpcRequest, RpcResponse, SendTime};
 use larder::peer::slots::claim::Claim;

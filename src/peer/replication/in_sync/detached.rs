@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::{InSyncSets, Replica};
+use crate::replication::primary::ReplicaStreams;
 use crate::replication::repair::Repair;
-use crate::replication::streams::ReplicaStreams;
 use crate::slots::ownership::UnloggedSlots;
 use larder_cluster::copies::{CopyEvent, CopyState, Liveness};
 use larder_cluster::id::NodeProcess;

@@ -4,12 +4,12 @@
 //! [`CopyState`] decides what an event means for each copy. This module reports the events, and
 //! makes the streams, the replies and the proposals follow the states.
 //!
-//! - `copies`: starts the first copies to new replicas
+//! - `first_copies`: starts the first copies to new replicas
 //! - `proposals`: proposes the replicas that join and leave the in-sync members
 //! - `detached`: keeps the copies of stopped nodes in sync, and compares them after a restart
 
-mod copies;
 mod detached;
+mod first_copies;
 mod proposals;
 
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use self::proposals::update_ready;
 use crate::node::Node;
 use crate::replication::attach::keep_attached;
 use crate::replication::copy_batches::{CopyBatches, EndedBatch};
-use crate::replication::streams::ReplicaStreams;
+use crate::replication::primary::ReplicaStreams;
 use crate::slots::copies::report_forbidden;
 use larder_base::clock::{MonoTime, RunTime};
 use larder_base::invariant;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{InSyncSets, PERIOD, Replica};
-use crate::replication::streams::ReplicaStreams;
+use crate::replication::primary::ReplicaStreams;
 use crate::table_client::SubmitError;
 use larder_base::clock::RunTime;
 use larder_cluster::copies::{CopyEvent, CopyState};

@@ -8,14 +8,14 @@
 //! lock of its own, which is taken after that one, and before that of any shard.
 //!
 //! - `attachments`: opens and closes the streams of a replica
-//! - `copies`: continues a first copy with the log
+//! - `joining`: continues a first copy with the log
 //! - `logs`: begins and ends the logs
 //! - `share`: the streams of one share, and the turns in which its worker serves them
 //! - `backlog`: seals the logs of a share, and releases and bounds their changesets
 
 mod attachments;
 mod backlog;
-mod copies;
+mod joining;
 mod logs;
 pub(super) mod share;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::InSyncSets;
 use crate::replication::copy_batches::EndedBatch;
 use crate::replication::error::TransferError;
-use crate::replication::streams::CopyWork;
+use crate::replication::primary::CopyWork;
 use larder_cluster::copies::CopyState;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
