@@ -94,12 +94,12 @@ pub struct GossipCounters {
 /// Handle to the gossip task; clones share it. [`Gossip::shutdown`] ends the task.
 #[derive(Clone)]
 pub struct Gossip {
-    shared: Arc<Shared>,
+    shared: Arc<SharedGossip>,
     view: watch::Receiver<Arc<MembershipView>>,
     done: watch::Receiver<bool>,
 }
 
-struct Shared {
+struct SharedGossip {
     config: GossipConfig,
     pool: ConnectionPool,
     counters: GossipCounters,
@@ -124,7 +124,7 @@ impl Gossip {
         seeds: Seeds,
     ) -> Self {
         let (reach, reached) = mpsc::channel(GOSSIP_SEEDS_TRIED);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedGossip {
             rng: Mutex::new(Rng::seeded(config.rng_seed)),
             peer_addr: watch::Sender::new(config.peer_addr),
             config,
@@ -220,7 +220,7 @@ impl Gossip {
     }
 }
 
-impl Shared {
+impl SharedGossip {
     /// Whether messages may mention this node: it is known, or there is space for another one.
     fn accepts_node(&self, id: &ChitchatId) -> bool {
         self.known_count.load(Ordering::Relaxed) < CLUSTER_NODES_MAX
@@ -238,7 +238,7 @@ impl Shared {
 // ---- transport for chitchat ---------------------------------------------------------------------
 
 struct ChitchatTransport {
-    shared: Arc<Shared>,
+    shared: Arc<SharedGossip>,
 }
 
 #[async_trait]
@@ -254,7 +254,7 @@ impl Transport for ChitchatTransport {
 }
 
 struct ChitchatSocket {
-    shared: Arc<Shared>,
+    shared: Arc<SharedGossip>,
     messages: mpsc::Receiver<(SocketAddr, ChitchatMessage)>,
 }
 
@@ -299,7 +299,7 @@ enum GossipStopReason {
 }
 
 struct GossipTask {
-    shared: Arc<Shared>,
+    shared: Arc<SharedGossip>,
     view: watch::Sender<Arc<MembershipView>>,
     seeds: Seeds,
     contacts: mpsc::Receiver<SocketAddr>,

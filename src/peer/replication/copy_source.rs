@@ -75,7 +75,7 @@ const SCRIPT_WAIT: Duration = Duration::from_millis(20);
 const RETRY: Duration = Duration::from_millis(1);
 
 /// How the rounds of a copy have ended.
-enum Rounds {
+enum RoundsOutcome {
     /// Little is left, and no script runs in the slots.
     Converged,
     /// The rounds no longer shrink, and the smallest one takes this time.
@@ -183,7 +183,7 @@ impl<'a> FirstCopy<'a> {
     pub(crate) async fn send(mut self) -> Result<(), TransferError> {
         // If the rounds shrink, the copy ends without a pause. Otherwise clients write as fast as
         // their changes are sent, and only a pause can end it.
-        let Rounds::Stalled { smallest_takes } = self.send_rounds().await? else {
+        let RoundsOutcome::Stalled { smallest_takes } = self.send_rounds().await? else {
             return self.join().await;
         };
         if 2 * smallest_takes > LONG_PAUSE_MAX {
@@ -253,7 +253,7 @@ impl<'a> FirstCopy<'a> {
     ///
     /// # Errors
     /// A message failed.
-    async fn send_rounds(&mut self) -> Result<Rounds, TransferError> {
+    async fn send_rounds(&mut self) -> Result<RoundsOutcome, TransferError> {
         let began = self.node.clock().mono_time();
         let bytes_before = self.sent_bytes;
         let mut smallest = u64::MAX;
@@ -272,13 +272,13 @@ impl<'a> FirstCopy<'a> {
                 self.check_current()?;
                 sleep(SCRIPT_WAIT).await;
             } else {
-                return Ok(Rounds::Converged);
+                return Ok(RoundsOutcome::Converged);
             }
         }
 
         let took = self.node.clock().mono_time().since(began);
         let share = smallest as f64 / (self.sent_bytes - bytes_before).max(1) as f64;
-        Ok(Rounds::Stalled {
+        Ok(RoundsOutcome::Stalled {
             smallest_takes: took.mul_f64(share),
         })
     }

@@ -287,7 +287,7 @@ async fn greet(
 }
 
 /// State that both directions of a connection share.
-struct Shared {
+struct SharedConnection {
     /// Requests that wait for a reply, by id.
     pending: Mutex<HashMap<u32, ReplySender>>,
     /// A message was sent since the last tick.
@@ -318,7 +318,7 @@ impl OutboundConnection<'_> {
         first: QueuedMessage,
         queue: &mut mpsc::Receiver<QueuedMessage>,
     ) -> (DisconnectReason, bool) {
-        let shared = Shared {
+        let shared = SharedConnection {
             pending: Mutex::default(),
             is_used: AtomicBool::new(true),
             has_wrong_peer: AtomicBool::new(false),
@@ -352,7 +352,7 @@ impl OutboundConnection<'_> {
 
 /// Sending direction of an outbound connection.
 struct OutboundWriter<'a> {
-    shared: &'a Shared,
+    shared: &'a SharedConnection,
     peer_id: NodeId,
     hello_params: (LinkClass, SocketAddr),
     sender: EncryptedSender<WriteHalf<Box<dyn AsyncSocket>>>,
@@ -449,7 +449,7 @@ impl OutboundWriter<'_> {
 /// Receiving direction of an outbound connection.
 async fn receive(
     mut receiver: EncryptedReceiver<ReadHalf<Box<dyn AsyncSocket>>>,
-    shared: &Shared,
+    shared: &SharedConnection,
     inner: &PoolState,
     peer: PeerHello,
 ) -> Result<Infallible, DisconnectReason> {
@@ -486,7 +486,7 @@ async fn receive(
 /// Connections that carry only notifications, such as gossip, are pinged every
 /// [`PEER_PROBE_AFTER`]. Pings at every tick would cost each of thirty nodes 4 KB/s.
 async fn monitor_liveness(
-    shared: &Shared,
+    shared: &SharedConnection,
     clock: &Clock,
     has_received: &AtomicBool,
     has_lasted: &AtomicBool,
@@ -543,7 +543,9 @@ mod tests {
     use tokio::sync::{Notify, oneshot};
     use tokio::time::{sleep, timeout};
 
-    use super::{Clock, PEER_PROBE_AFTER, PEER_PROBE_TIMEOUT, PEER_TICK, Shared, monitor_liveness};
+    use super::{
+        Clock, PEER_PROBE_AFTER, PEER_PROBE_TIMEOUT, PEER_TICK, SharedConnection, monitor_liveness,
+    };
     use larder_base::clock::millis;
     use larder_base::lock::Mutex;
 
@@ -551,7 +553,7 @@ mod tests {
     const WATCHED: Duration = PEER_PROBE_AFTER.saturating_mul(4);
 
     /// Number of pings on a connection in constant use, or `None` if the connection ends.
-    async fn pings(shared: &Shared, is_answered: bool) -> Option<u64> {
+    async fn pings(shared: &SharedConnection, is_answered: bool) -> Option<u64> {
         let has_received = AtomicBool::new(true);
         let has_lasted = AtomicBool::new(false);
         let pings = Cell::new(0);
@@ -582,7 +584,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_without_replies_is_pinged_rarely() {
-        let shared = Shared {
+        let shared = SharedConnection {
             pending: Mutex::default(),
             is_used: AtomicBool::new(true),
             has_wrong_peer: AtomicBool::new(false),

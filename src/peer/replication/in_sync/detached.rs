@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{InSyncSets, Replica};
+use super::{InSyncSets, ReplicaCopies};
 use crate::replication::primary::ReplicaStreams;
 use crate::replication::repair::Repair;
 use crate::slots::ownership::UnloggedSlots;
@@ -31,7 +31,7 @@ const COMPARED_SLOTS_MAX: usize = 512;
 /// Pause after a failed comparison.
 const COMPARISON_RETRY: Duration = Duration::from_millis(500);
 
-impl Replica {
+impl ReplicaCopies {
     /// Records the slots that commands have written while they had a detached copy.
     fn apply_missed_writes(&mut self, streams: &ReplicaStreams, written: &SlotSet) {
         let intact = self

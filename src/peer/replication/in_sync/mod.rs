@@ -89,7 +89,7 @@ struct InSyncSets {
     owned: SlotSet,
     /// Slots of which this node should be a replica; `None` until the plan for that table is known.
     planned: Option<SlotSet>,
-    replicas: BTreeMap<NodeProcess, Replica>,
+    replicas: BTreeMap<NodeProcess, ReplicaCopies>,
     copies: JoinSet<(NodeProcess, EndedBatch)>,
     /// At most one for each replica, with the slots that may still differ; `None` if the comparison
     /// has failed.
@@ -104,8 +104,8 @@ struct InSyncSets {
     proposed_at: MonoTime,
 }
 
-/// A node that replicates own slots, or should.
-struct Replica {
+/// The copies at a node that replicates own slots, or should.
+struct ReplicaCopies {
     process: NodeProcess,
     states: CopyStates<CopyState>,
     /// See [`SlotTable::uncompared_slots`].
@@ -127,7 +127,7 @@ struct Replica {
     batches: CopyBatches,
 }
 
-impl Replica {
+impl ReplicaCopies {
     fn new(process: &NodeProcess) -> Self {
         Self {
             process: *process,
@@ -203,7 +203,7 @@ impl InSyncSets {
     /// Whether the in-sync members are those of the plan, so that only a change can call for
     /// another step.
     fn is_settled(&self) -> bool {
-        let is_settled = |(process, replica): (&NodeProcess, &Replica)| {
+        let is_settled = |(process, replica): (&NodeProcess, &ReplicaCopies)| {
             let pending = replica
                 .planned_joins
                 .union(&replica.leaves)
@@ -284,7 +284,7 @@ impl InSyncSets {
         {
             self.replicas
                 .entry(member.process())
-                .or_insert_with_key(Replica::new);
+                .or_insert_with_key(ReplicaCopies::new);
         }
 
         let undecided = table.slots_where(|range| range.decided_at <= self.proposed_on);
@@ -368,7 +368,7 @@ impl InSyncSets {
             let replica = self
                 .replicas
                 .entry(change.process())
-                .or_insert_with_key(Replica::new);
+                .or_insert_with_key(ReplicaCopies::new);
             let slots = if change.joins {
                 &mut replica.planned_joins
             } else {
@@ -424,7 +424,7 @@ impl InSyncSets {
 
         // `adopt` skips a replica without streams, so they are created before it. An unused stream
         // stays until it has told its node to drop the last copies.
-        let is_needed = |process: &NodeProcess, replica: &Replica| {
+        let is_needed = |process: &NodeProcess, replica: &ReplicaCopies| {
             let is_member = self
                 .table
                 .current_member(process.id, process.incarnation)
@@ -449,7 +449,7 @@ impl InSyncSets {
         if !unlogged.all.is_empty() {
             // If this node has lost its own copy of a slot, the replicas have other keys and must
             // not continue with them.
-            let continued = |(process, replica): (&NodeProcess, &Replica)| {
+            let continued = |(process, replica): (&NodeProcess, &ReplicaCopies)| {
                 (
                     *process,
                     replica

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{InSyncSets, PERIOD, Replica};
+use super::{InSyncSets, PERIOD, ReplicaCopies};
 use crate::replication::primary::ReplicaStreams;
 use crate::table_client::SubmitError;
 use larder_base::clock::RunTime;
@@ -116,7 +116,7 @@ impl InSyncSets {
             let replica = self
                 .replicas
                 .entry(change.process())
-                .or_insert_with_key(Replica::new);
+                .or_insert_with_key(ReplicaCopies::new);
             let slots = SlotSet::from_ranges(&change.slots);
             replica.apply(self.node.streams(), &slots, CopyEvent::Propose);
             // A copy that must not be proposed has left the stream by now.
@@ -197,7 +197,7 @@ impl InSyncSets {
 
 /// Finds the counted slots of which a replica has every acknowledged write. These are the writes
 /// from before it was counted, because replies to all later ones wait for it.
-pub(super) fn update_ready(streams: &ReplicaStreams, replica: &mut Replica) {
+pub(super) fn update_ready(streams: &ReplicaStreams, replica: &mut ReplicaCopies) {
     // The positions stay fixed until the replica has reached them. Under steady writes it would
     // never reach the newest ones.
     if !replica.states.any(|state| state == CopyState::CatchingUp) {

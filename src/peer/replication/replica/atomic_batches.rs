@@ -60,7 +60,7 @@ pub(super) enum BatchError {
 
 /// How far a call of [`BatchQueue::apply`] has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum QueueState {
     Done,
     ShardLocked,
 }
@@ -169,19 +169,19 @@ impl<'a> BatchQueue<'a> {
     }
 
     /// Applies batches until none is left, or a shard is locked. After an error, none is left.
-    pub(super) async fn apply(&mut self, applied: &mut Applied) -> Result<Progress, BatchError> {
+    pub(super) async fn apply(&mut self, applied: &mut Applied) -> Result<QueueState, BatchError> {
         // Other streams share this thread, so it does not wait for a lock again and again.
         if self.is_waiting && self.is_locked(Duration::ZERO) {
-            return Ok(Progress::ShardLocked);
+            return Ok(QueueState::ShardLocked);
         }
         self.is_waiting = false;
 
         while !self.batches.is_empty() {
             match self.apply_first(applied).await {
-                Ok(Progress::Done) => self.pop(applied),
-                Ok(Progress::ShardLocked) => {
+                Ok(QueueState::Done) => self.pop(applied),
+                Ok(QueueState::ShardLocked) => {
                     self.is_waiting = true;
-                    return Ok(Progress::ShardLocked);
+                    return Ok(QueueState::ShardLocked);
                 }
                 Err(error @ BatchError::Unclaimed(_)) => return Err(error),
                 Err(error @ BatchError::Apply(_)) => {
@@ -198,7 +198,7 @@ impl<'a> BatchQueue<'a> {
                 }
             }
         }
-        Ok(Progress::Done)
+        Ok(QueueState::Done)
     }
 
     fn pop(&mut self, applied: &mut Applied) {
@@ -220,17 +220,17 @@ impl<'a> BatchQueue<'a> {
     }
 
     /// Begins or continues the first batch.
-    async fn apply_first(&mut self, applied: &mut Applied) -> Result<Progress, BatchError> {
+    async fn apply_first(&mut self, applied: &mut Applied) -> Result<QueueState, BatchError> {
         if self.incoming.is_none()
             && let Some(bytes) = self.begin_first().map_err(BatchError::Apply)?
         {
             applied.count(bytes).await;
-            return Ok(Progress::Done);
+            return Ok(QueueState::Done);
         }
 
         while !self.records.is_empty() || self.take_chunk().is_some() {
             if self.is_locked(LOCK_WAIT) {
-                return Ok(Progress::ShardLocked);
+                return Ok(QueueState::ShardLocked);
             }
             // Clients that read from this replica must not see a part of the atomic batch.
             if !self.hide(0) {
@@ -241,7 +241,7 @@ impl<'a> BatchQueue<'a> {
             self.records.advance(done.min(self.records.len()));
             applied.count(done.max(STEP_BYTES_MIN)).await;
         }
-        Ok(Progress::Done)
+        Ok(QueueState::Done)
     }
 
     /// Returns the length of the first batch if it was applied at once.

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::atomic_batches::{Applied, AtomicBatch, BatchError, BatchQueue, BatchSlots, Progress};
+use super::atomic_batches::{Applied, AtomicBatch, BatchError, BatchQueue, BatchSlots, QueueState};
 use super::{Primary, ReplicaReceiver};
 use crate::replication::changesets::{
     self, Acknowledgement, ChangesetPart, MISSING_MAX_BYTES, MessageHeader, lost_bytes,
@@ -261,7 +261,7 @@ impl ReplicaReceiver {
 
         let mut has_news = true;
         let mut early_mark = None;
-        while self.apply(primary, &mut stream, &mut queue).await == Progress::ShardLocked {
+        while self.apply(primary, &mut stream, &mut queue).await == QueueState::ShardLocked {
             early_mark.get_or_insert_with(|| Arc::clone(&primary.early_acknowledgements));
             let usable = link.as_deref_mut().filter(|_| link_state.is_ok());
             let Some(link) = usable.filter(|_| queue.commit()) else {
@@ -353,7 +353,7 @@ impl ReplicaReceiver {
         primary: &Primary,
         stream: &mut IncomingStream,
         queue: &mut BatchQueue<'_>,
-    ) -> Progress {
+    ) -> QueueState {
         let result = queue.apply(&mut stream.applied).await;
         // The batches before a failed one may have lost keys, too.
         if let Err(refusal) = self.note_missing(stream) {
@@ -361,7 +361,7 @@ impl ReplicaReceiver {
         }
         result.unwrap_or_else(|error| {
             self.refuse(primary, stream, self.refusal(primary, error));
-            Progress::Done
+            QueueState::Done
         })
     }
 
