@@ -238,7 +238,7 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues, has_just_stalled: bool) ->
             .collect(),
         connections,
         reachable,
-        replica_lag: node.streams().lag(),
+        replica_lag: node.streams().measure_lag(),
         dropped: peer_error_counts(node),
         unable_to_vote: view
             .alive()

@@ -322,7 +322,7 @@ impl<'a> KeySampler<'a> {
     pub async fn verify_next(&mut self) -> bool {
         let names = self.next_names().await;
         let suspects = self.differences(names).await;
-        if !suspects.is_empty() && self.is_confirmed(suspects).await {
+        if !suspects.is_empty() && self.confirm(suspects).await {
             replace_copies(self.node, self.replica, &SlotSet::from_iter([self.slot]));
         }
         self.is_in_sync() && (self.own_next.is_some() || self.replica_next.is_some())
@@ -357,7 +357,7 @@ impl<'a> KeySampler<'a> {
     /// Whether a key keeps its difference for two leases without a write. Equal checksums would not
     /// show that there was no write: a lock has the same value whenever it is taken. So the keys
     /// are watched.
-    async fn is_confirmed(&mut self, suspects: Vec<KeyDifference>) -> bool {
+    async fn confirm(&mut self, suspects: Vec<KeyDifference>) -> bool {
         let hub = self.node.hub();
         let flags: BTreeMap<Vec<u8>, Arc<AtomicBool>> = suspects
             .into_iter()

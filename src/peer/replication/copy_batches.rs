@@ -112,7 +112,7 @@ impl CopyBatches {
             self.slots_max = Some(slots.len());
         }
 
-        if has_unknown_copy && result.is_ok() && self.may_log(now) {
+        if has_unknown_copy && result.is_ok() && self.take_log_turn(now) {
             tracing::info!(
                 "node {} gets some slots anew, because it is not certain what it has missed: \
                  there was a flush, a step of a clock, an incomplete copy, or more writes than the journals hold",
@@ -137,7 +137,7 @@ impl CopyBatches {
             Err(error) => {
                 self.failed = slots.iter().next();
                 self.next_at = now + BACKOFF;
-                if self.may_log(now) {
+                if self.take_log_turn(now) {
                     tracing::info!(
                         "cannot copy slots to their replica on node {}: {error}",
                         to.short()
@@ -147,7 +147,7 @@ impl CopyBatches {
         }
     }
 
-    fn may_log(&mut self, now: MonoTime) -> bool {
+    fn take_log_turn(&mut self, now: MonoTime) -> bool {
         let is_due = now >= self.log_at;
         if is_due {
             self.log_at = now + LOG_PERIOD;

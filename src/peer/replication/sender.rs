@@ -198,7 +198,7 @@ impl Sender<'_> {
 
     /// Sets the timer for the next check. Returns whether that is due already.
     fn plan_check(&mut self, share: &mut Share, cx: &mut Context<'_>) -> bool {
-        let period = share.check_period();
+        let period = share.update_activity();
         if period == self.next_check.as_ref().map(|check| check.period) {
             return false;
         }

@@ -97,10 +97,10 @@ impl InSyncSets {
 
             // A member that has announced a restart still takes changes for a while. So while it is
             // present, it counts as stopped only if its stream has stalled.
-            let is_stalled = || streams.is_stalled(*process, self.node.limits().stall);
+            let detect_stall = || streams.detect_stall(*process, self.node.limits().stall);
             let liveness = match member {
                 Some(member) if !member.is_restarting() => Liveness::Running,
-                Some(_) if replica.published.is_empty() || !is_stalled() => Liveness::Stopping,
+                Some(_) if replica.published.is_empty() || !detect_stall() => Liveness::Stopping,
                 // Its absence may not be recorded yet. As a stalled replica it would be removed,
                 // although its snapshot is valid.
                 _ => Liveness::Stopped,

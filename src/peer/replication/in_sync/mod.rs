@@ -502,10 +502,10 @@ impl InSyncSets {
         for (process, replica) in &mut self.replicas {
             // A delay does not show which end of the stream is sick, so it raises a suspicion,
             // which the probes examine.
-            let is_stalled = streams.is_stalled(*process, limits.stall);
+            let is_stalled = streams.detect_stall(*process, limits.stall);
             let since = replica.stalled_since.unwrap_or(self.node.run_time());
             replica.stalled_since = is_stalled.then_some(since);
-            if streams.has_been_slow(*process, limits.slow) || is_stalled {
+            if streams.take_slowness(*process, limits.slow) || is_stalled {
                 self.node.suspicions().add_own(process.id);
             }
 

@@ -336,13 +336,14 @@ impl ReplicaStreams {
     }
 
     /// Whether a replica has made no progress for this long although there are changes, cannot be
-    /// reached, or lags by `LAG_PER_STALL` times as long.
-    pub(crate) fn is_stalled(&self, to: NodeProcess, limit: Duration) -> bool {
+    /// reached, or lags by `LAG_PER_STALL` times as long. It also records whether the replica is
+    /// silent, which [`Self::take_slowness`] and [`Self::publish_unresponsive`] read.
+    pub(crate) fn detect_stall(&self, to: NodeProcess, limit: Duration) -> bool {
         let is_stalled = self.with_replica(to, |replica| {
             let mut silence = Duration::ZERO;
             let mut lag = Duration::ZERO;
             for mut share in self.each_share() {
-                if let Some(delay) = share.delay_of(to.id) {
+                if let Some(delay) = share.measure_delay(to.id) {
                     silence = silence.max(delay.silence);
                     lag = lag.max(delay.lag);
                 }
@@ -354,9 +355,9 @@ impl ReplicaStreams {
         is_stalled.unwrap_or(true)
     }
 
-    /// Whether a replica is silent, or one of its acknowledgements has taken longer than this since
-    /// the last call.
-    pub(crate) fn has_been_slow(&self, to: NodeProcess, limit: Duration) -> bool {
+    /// Whether the last [`Self::detect_stall`] has found a replica silent, or one of its
+    /// acknowledgements has taken longer than this since the last call.
+    pub(crate) fn take_slowness(&self, to: NodeProcess, limit: Duration) -> bool {
         let has_been_slow = self.with_replica(to, |replica| {
             let waits = self
                 .each_share()
@@ -380,8 +381,8 @@ impl ReplicaStreams {
     }
 
     /// Age of the oldest change that a replica has not applied.
-    pub(crate) fn lag(&self) -> Duration {
-        let lags = self.each_share().map(|mut share| share.lag());
+    pub(crate) fn measure_lag(&self) -> Duration {
+        let lags = self.each_share().map(|mut share| share.measure_lag());
         lags.max().unwrap_or_default()
     }
 

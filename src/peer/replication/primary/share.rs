@@ -82,7 +82,7 @@ struct ShareClock {
 pub(super) struct Delay {
     /// Time without progress.
     pub(super) silence: Duration,
-    /// See [`Stream::lag_of_replica`].
+    /// See [`Stream::measure_lag_of_replica`].
     pub(super) lag: Duration,
 }
 
@@ -185,11 +185,11 @@ impl Share {
     }
 
     /// How far a replica is behind; `None` while it is not the replica's turn.
-    pub(super) fn delay_of(&mut self, to: NodeId) -> Option<Delay> {
+    pub(super) fn measure_delay(&mut self, to: NodeId) -> Option<Delay> {
         let now = self.now();
         let linked = self.streams.iter_mut().find(|linked| linked.to == to)?;
         let stream = &mut linked.stream;
-        let lag = stream.lag_of_replica(&self.first_unsealed, now);
+        let lag = stream.measure_lag_of_replica(&self.first_unsealed, now);
 
         // A replica that has everything cannot make progress, and must not count as stalled for
         // that.
@@ -209,10 +209,10 @@ impl Share {
     }
 
     /// Age of the oldest change that a replica has not applied.
-    pub(super) fn lag(&mut self) -> Duration {
+    pub(super) fn measure_lag(&mut self) -> Duration {
         let now = self.now();
         let streams = self.streams.iter_mut();
-        let lags = streams.map(|linked| linked.stream.lag(&self.first_unsealed, now));
+        let lags = streams.map(|linked| linked.stream.measure_lag(&self.first_unsealed, now));
         lags.max().unwrap_or_default()
     }
 
@@ -307,7 +307,7 @@ impl Share {
 
     /// Ends the rest if there is work. Returns the time between two checks; `None` if there is
     /// nothing to check.
-    pub(crate) fn check_period(&mut self) -> Option<Duration> {
+    pub(crate) fn update_activity(&mut self) -> Option<Duration> {
         if !self.is_active && (self.has_sealed || self.has_work()) {
             // The time of a rest is no stall of a replica.
             let now = self.now();

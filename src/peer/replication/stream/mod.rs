@@ -272,7 +272,7 @@ impl Stream {
 
     /// Time since some changeset was sealed that the replica has not applied. It is as exact as the
     /// calls are frequent.
-    pub(crate) fn lag(&mut self, first_unsealed: &[u64], now: RunTime) -> Duration {
+    pub(crate) fn measure_lag(&mut self, first_unsealed: &[u64], now: RunTime) -> Duration {
         // The checkpoint moves only when the replica has reached it. So a replica that makes steady
         // progress, but less than the primary, shows a growing lag.
         if self.has_applied(0..self.shards.len(), &self.checkpoint.0) {
@@ -287,10 +287,14 @@ impl Stream {
         now.since(self.checkpoint.1)
     }
 
-    /// The part of [`Self::lag`] that is the replica's fault. It ends whenever the replica has all
+    /// The part of [`Self::measure_lag`] that is the replica's fault. It ends whenever the replica has all
     /// that was sent, because the rest has then waited for a busy worker of this node.
-    pub(crate) fn lag_of_replica(&mut self, first_unsealed: &[u64], now: RunTime) -> Duration {
-        self.lag(first_unsealed, now)
+    pub(crate) fn measure_lag_of_replica(
+        &mut self,
+        first_unsealed: &[u64],
+        now: RunTime,
+    ) -> Duration {
+        self.measure_lag(first_unsealed, now)
             .min(now.since(self.behind_since))
     }
 

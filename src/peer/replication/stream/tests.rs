@@ -312,9 +312,12 @@ fn a_replica_is_not_blamed_for_a_worker_that_sends_slowly() {
     let sealed = [scene.sealed()];
     for seconds in 0..8 {
         assert!(scene.send(false).is_some());
-        assert_eq!(scene.stream.lag(&sealed, scene.now), seconds * SECOND);
         assert_eq!(
-            scene.stream.lag_of_replica(&sealed, scene.now),
+            scene.stream.measure_lag(&sealed, scene.now),
+            seconds * SECOND
+        );
+        assert_eq!(
+            scene.stream.measure_lag_of_replica(&sealed, scene.now),
             Duration::ZERO
         );
         scene.acknowledge();
@@ -328,7 +331,7 @@ fn a_replica_is_not_blamed_for_a_worker_that_sends_slowly() {
         assert!(scene.send(false).is_some());
         scene.stream.record_applied(scene.messages - 1, scene.now);
         assert_eq!(
-            scene.stream.lag_of_replica(&sealed, scene.now),
+            scene.stream.measure_lag_of_replica(&sealed, scene.now),
             seconds * SECOND
         );
     }
