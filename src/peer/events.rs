@@ -264,9 +264,9 @@ fn announce_key_counts(node: &Node, table: &SlotTable, metadata: &mut NodeMetada
 pub(crate) async fn follow_state(node: Arc<Node>) {
     let hub = node.hub();
     let is_serving = |state| matches!(state, NodeState::Serving | NodeState::Draining);
-    let mut reminder_at = node.now() + FIRST_REMINDER;
+    let mut reminder_at = node.boot_time() + FIRST_REMINDER;
     while !is_serving(hub.cluster.status().state) {
-        if node.now() >= reminder_at {
+        if node.boot_time() >= reminder_at {
             let status = hub.cluster.status();
             let reason = if status.reason.is_empty() {
                 status.state.name()
@@ -274,7 +274,7 @@ pub(crate) async fn follow_state(node: Arc<Node>) {
                 &status.reason
             };
             tracing::info!("this node does not serve yet: {reason}");
-            reminder_at = node.now() + REMINDER_PERIOD;
+            reminder_at = node.boot_time() + REMINDER_PERIOD;
         }
         tick::within(STATE_PERIOD).await;
     }
@@ -288,7 +288,7 @@ pub(crate) async fn follow_state(node: Arc<Node>) {
             && lost_at.is_none()
             && hub.shutdown_signal.requested().is_none()
         {
-            lost_at = Some(node.now());
+            lost_at = Some(node.boot_time());
             let text = |name: &str| {
                 format!(
                     "{name} serves no keys, because its lease has expired: {}",
@@ -302,7 +302,7 @@ pub(crate) async fn follow_state(node: Arc<Node>) {
         } else if is_serving(status.state)
             && let Some(lost_at) = lost_at.take()
         {
-            let took = duration(millis(node.now().since(lost_at)));
+            let took = duration(millis(node.boot_time().since(lost_at)));
             let text = |name: &str| format!("{name} serves again after {took} without a lease");
             hub.events
                 .record(hub.own_event(EventKind::QuorumBack, text));

@@ -257,7 +257,7 @@ impl Node {
 
     /// Whether this node has a valid lease.
     pub fn is_leased(&self) -> bool {
-        self.hub.cluster.router.is_leased(self.now())
+        self.hub.cluster.router.is_leased(self.boot_time())
     }
 
     /// Waits for the response of another process; `None` once the slot table no longer lists that
@@ -276,7 +276,7 @@ impl Node {
     }
 
     /// Monotonic time that includes suspension.
-    pub fn now(&self) -> BootTime {
+    pub fn boot_time(&self) -> BootTime {
         self.clock().boot_time()
     }
 
@@ -287,7 +287,7 @@ impl Node {
 
     /// The time for which this node has stood still since its start.
     pub(crate) fn stalled_for(&self) -> Duration {
-        self.hub.cluster.stalls.total(self.now())
+        self.hub.cluster.stalls.total(self.boot_time())
     }
 
     /// Changes the share of the slots relative to other nodes.

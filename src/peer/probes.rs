@@ -68,7 +68,7 @@ pub(crate) async fn diagnose(node: Arc<Node>) {
 
         // A slow leader has short gaps between its leases, and must still find itself sick.
         let lease_end = node.hub().cluster.router.lease_until();
-        let has_quorum = node.now() < lease_end + node.local().lease();
+        let has_quorum = node.boot_time() < lease_end + node.local().lease();
         if !is_leader || !has_quorum {
             node.judge().lock().adjourn(node.run_time());
             continue;

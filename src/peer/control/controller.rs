@@ -86,9 +86,9 @@ pub(crate) async fn run(node: Arc<Node>) {
                 let _ = node.consensus().propose(change).await;
             }
 
-            if node.now() >= voters_at {
+            if node.boot_time() >= voters_at {
                 update_voters(&node, &status, &present);
-                voters_at = node.now() + VOTER_CHECK;
+                voters_at = node.boot_time() + VOTER_CHECK;
             }
         } else if was_leader {
             tracing::debug!("this node no longer leads the cluster");
@@ -139,9 +139,9 @@ pub(crate) async fn broadcast_table(node: Arc<Node>) {
         departed.extend(
             draining
                 .drain(..)
-                .map(|id| (id, node.now() + DEPARTED_INFORMED)),
+                .map(|id| (id, node.boot_time() + DEPARTED_INFORMED)),
         );
-        departed.retain(|(id, until)| table.member(*id).is_none() && node.now() < *until);
+        departed.retain(|(id, until)| table.member(*id).is_none() && node.boot_time() < *until);
         let is_draining = |member: &&Member| member.state == MembershipState::Draining;
         draining.extend(
             table

@@ -83,7 +83,7 @@ pub(crate) async fn shut_down(node: &Arc<Node>, state: MembershipState) {
     // The absence must not be recorded while this process can serve again.
     if hub.shutdown_signal.forbid_abort() {
         stop_as_member(node, state).await;
-        let mut linger = Linger::new(node.now());
+        let mut linger = Linger::new(node.boot_time());
         while !linger.is_over(node, Some(deadline(node))) {
             sleep(RETRY).await;
         }
@@ -120,9 +120,9 @@ async fn must_drain_instead(node: &Node) -> bool {
     if wait.is_zero() {
         return false;
     }
-    let until = (deadline(node) - STOP).min(node.now() + wait);
+    let until = (deadline(node) - STOP).min(node.boot_time() + wait);
     while node.ownership().table().has_successor_for(node.id()) {
-        if node.now() >= until {
+        if node.boot_time() >= until {
             return true;
         }
         sleep(RETRY).await;
@@ -150,13 +150,13 @@ async fn until_handed_over(node: &Node, state: MembershipState) {
     let is_restart = state == MembershipState::Restarting;
     let signal = &node.hub().shutdown_signal;
     let mut progress = Progress::default();
-    let mut progress_at = node.now();
+    let mut progress_at = node.boot_time();
     // Without a leader for so long, the other nodes have probably stopped, too.
     let patience = 2 * node.local().patience();
-    let mut leased_at = node.now();
+    let mut leased_at = node.boot_time();
     loop {
         let table = node.ownership().table();
-        let now = node.now();
+        let now = node.boot_time();
         if progress.advance(&table, &signal.longest_copy_bytes) {
             progress_at = now;
             signal.record_progress(now);
@@ -179,7 +179,7 @@ async fn until_handed_over(node: &Node, state: MembershipState) {
             return;
         }
         if node.is_leased() {
-            leased_at = node.now();
+            leased_at = node.boot_time();
         }
         sleep(RETRY).await;
     }
@@ -342,7 +342,7 @@ async fn submit_state(
             .is_some_and(|member| member.state == state)
     };
 
-    let until = node.now() + SUBMIT_RETRY;
+    let until = node.boot_time() + SUBMIT_RETRY;
     loop {
         match node
             .tables()
@@ -357,7 +357,7 @@ async fn submit_state(
             Err(SubmitError::Rejected(ChangeError::NoChange)) => return Ok(None),
             Err(SubmitError::Rejected(error)) => return Err(AdminError::Rejected(error)),
             Err(SubmitError::NoLeader) if has_state() => return Ok(None),
-            Err(SubmitError::NoLeader) if node.now() < until => sleep(RETRY).await,
+            Err(SubmitError::NoLeader) if node.boot_time() < until => sleep(RETRY).await,
             Err(SubmitError::NoLeader) => return Err(AdminError::NoLeader),
         }
     }
@@ -392,7 +392,7 @@ pub(crate) async fn leave_when_drained(node: Arc<Node>) {
         }
         has_drained = is_draining;
 
-        let now = node.now();
+        let now = node.boot_time();
         // Only the drain of a shutdown has a time limit.
         let deadline = node
             .hub()

@@ -48,7 +48,7 @@ impl Linger {
         let min = Duration::from_secs(node.hub().config.load().cluster_linger);
         let is_useful = node.hub().clients.connected() > 0
             && node.ownership().table().has_successor_for(node.id());
-        !is_useful || self.is_over_at(node.now(), min, redirects, deadline)
+        !is_useful || self.is_over_at(node.boot_time(), min, redirects, deadline)
     }
 
     fn is_over_at(

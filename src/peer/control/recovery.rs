@@ -69,13 +69,13 @@ pub(crate) async fn fence_old_generation(consensus: Consensus, ownership: Arc<Sl
 pub(crate) async fn is_newest_generation(node: &Arc<Node>, table: &SlotTable) -> bool {
     let leased_until = node.hub().cluster.router.lease_until();
     // The last lease was requested less than two lease lengths ago.
-    let is_seamless = node.now() < leased_until + node.local().lease();
+    let is_seamless = node.boot_time() < leased_until + node.local().lease();
     if !is_seamless {
-        let asked_at = node.now();
+        let asked_at = node.boot_time();
         announce_table(node, table).await;
         // A leader of another generation may have granted leases until it got the table.
         node.consensus().assume_earlier_leases();
-        let took = node.now().since(asked_at);
+        let took = node.boot_time().since(asked_at);
         if took.saturating_sub(node.local().lease()) > response_timeout(node) {
             // The process was suspended in between, so the responses may be outdated.
             return false;
@@ -176,8 +176,8 @@ async fn wait_for_leases_to_expire(node: &Arc<Node>, table: &SlotTable) -> Resul
         .iter()
         .map(Member::lease)
         .fold(node.local().lease(), Duration::max);
-    let began = node.now();
-    while node.now() < began + 2 * (longest + longest / 10) {
+    let began = node.boot_time();
+    while node.boot_time() < began + 2 * (longest + longest / 10) {
         // The end of a lease counts from its request.
         if node.hub().cluster.router.lease_until() >= began + node.local().lease() {
             return Err(AdminError::HasLeader);

@@ -78,7 +78,7 @@ fn weight_for_hash_slots(node: &Node, load: &mut DatabaseLoad, weight: u64) -> u
     load.update(
         hub.keyspace.all_databases_bytes(),
         hub.keyspace.limit_bytes(),
-        node.now(),
+        node.boot_time(),
     );
     if hub.config.load().cluster_weight < 0 {
         load.remaining_weight(weight)

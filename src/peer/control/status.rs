@@ -67,9 +67,9 @@ pub(crate) async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
             before = status.state;
         }
         announce_status(&node, &status);
-        if node.now() >= memory_at {
+        if node.boot_time() >= memory_at {
             announce_memory(&node);
-            memory_at = node.now() + MEMORY_PERIOD;
+            memory_at = node.boot_time() + MEMORY_PERIOD;
         }
         copy_gossip_counters(&node);
         node.hub().cluster.set_status(status);
@@ -109,11 +109,11 @@ impl Readiness {
         let serves = status.state == NodeState::Serving && table.is_placed();
         if !serves || progress != self.progress || is_copying {
             self.progress = progress;
-            self.changed_at = node.now();
+            self.changed_at = node.boot_time();
         }
 
         let join_delay = Duration::from_secs(node.hub().config.load().cluster_join_delay);
-        let is_stalled = node.now() >= self.changed_at + STALL + join_delay;
+        let is_stalled = node.boot_time() >= self.changed_at + STALL + join_delay;
         // Without this node's vote, the next step of a rollout could end the quorum, so that wait
         // has no limit. It has one for the nodes that vote, so some nodes always become ready.
         let voters: Vec<NodeId> = situation.working_voters().map(|voter| voter.id).collect();

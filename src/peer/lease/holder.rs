@@ -64,7 +64,7 @@ pub(crate) async fn renew_forever(node: Arc<Node>) {
     let mut redundant_rounds = 0_u32;
     let mut had_lease = false;
     loop {
-        let began = node.now();
+        let began = node.boot_time();
         // Finished attempts have had their effect.
         while attempts.try_join_next().is_some() {}
 
@@ -100,7 +100,7 @@ pub(crate) async fn renew_forever(node: Arc<Node>) {
             &counters.leases_refused
         });
 
-        let took = node.now().since(began);
+        let took = node.boot_time().since(began);
         // A refused request is repeated soon: there may be a new leader by then.
         let period = if is_granted { lease / 4 } else { lease / 20 };
         tick::about(period.saturating_sub(took).max(Duration::from_millis(5))).await;
@@ -147,7 +147,7 @@ async fn renew(
 ) -> bool {
     let tables = node.tables();
     for _ in 0..TABLES_PER_RENEWAL {
-        let requested_at = node.now();
+        let requested_at = node.boot_time();
         let version = node.ownership().newest().full_version();
         let request = LeaseRequest {
             id: node.id(),

@@ -55,7 +55,7 @@ fn recent_steps(node: &Node, replica: NodeProcess) -> [u64; 2] {
 }
 
 async fn announce_steps(node: &Node) {
-    let boot_ms = || node.now().as_nanos() / 1_000_000;
+    let boot_ms = || node.boot_time().as_nanos() / 1_000_000;
     let offset_ms = || node.clock().wall_ms().cast_signed() - boot_ms().cast_signed();
     let mut known_ms = offset_ms();
     let mut steps = 0;
@@ -71,10 +71,13 @@ async fn announce_steps(node: &Node) {
             // The step may have ended keys, which no journal records.
             node.hub().keyspace.forget_journals(SlotSet::all().iter());
             steps += 1;
-            recent_until = Some(node.now() + RECENT);
+            recent_until = Some(node.boot_time() + RECENT);
             node.gossip()
                 .update_metadata(|metadata| metadata.clock_step = Some(steps));
-        } else if recent_until.take_if(|until| node.now() >= *until).is_some() {
+        } else if recent_until
+            .take_if(|until| node.boot_time() >= *until)
+            .is_some()
+        {
             node.gossip()
                 .update_metadata(|metadata| metadata.clock_step = Some(0));
         }

@@ -46,12 +46,12 @@ pub(crate) async fn run(node: Arc<Node>) {
     loop {
         let table = Arc::clone(&tables.borrow_and_update());
         let delay = Duration::from_secs(node.hub().config.load().cluster_join_delay);
-        ages.update(&table, delay, node.now());
+        ages.update(&table, delay, node.boot_time());
 
         let own = table
             .current_member(node.id(), node.incarnation())
             .filter(|_| table.is_placed());
-        let newcomers = ages.newcomers(&table, delay, node.now());
+        let newcomers = ages.newcomers(&table, delay, node.boot_time());
         let hand_overs = own
             .map(|own| rebalance::hand_overs(&table, own, &newcomers))
             .unwrap_or_default();

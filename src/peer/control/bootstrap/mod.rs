@@ -114,7 +114,7 @@ pub(crate) async fn run(mut context: BootstrapContext) -> Result<(), BootstrapEr
     }
 
     let promise = files::load_promise(dir.as_deref())?;
-    let mut bootstrap_state = Bootstrap::new(settings, promise, node.now());
+    let mut bootstrap_state = Bootstrap::new(settings, promise, node.boot_time());
     let mut tick_at = BootTime::ZERO;
     while !node.ownership().table().cluster.is_bootstrapped() {
         let received = timeout(TICK, context.messages.recv()).await;
@@ -123,13 +123,15 @@ pub(crate) async fn run(mut context: BootstrapContext) -> Result<(), BootstrapEr
         bootstrap_state.set_address(node.local().peer_address());
 
         let mut actions = match received {
-            Ok(Some((from, message))) => bootstrap_state.receive(node.now(), view, from, message),
+            Ok(Some((from, message))) => {
+                bootstrap_state.receive(node.boot_time(), view, from, message)
+            }
             Ok(None) | Err(_) => Vec::new(),
         };
         // Ticks keep their period under any load of messages, so that requests are repeated.
-        if node.now() >= tick_at {
-            actions.extend(bootstrap_state.tick(node.now(), view));
-            tick_at = node.now() + TICK;
+        if node.boot_time() >= tick_at {
+            actions.extend(bootstrap_state.tick(node.boot_time(), view));
+            tick_at = node.boot_time() + TICK;
         }
 
         node.local()

@@ -17,7 +17,7 @@ use super::Totals;
 use super::backlog::{Backlog, LeftShards};
 use crate::replication::changesets::{Acknowledgement, MessageHeader};
 use crate::replication::lag::SealHistory;
-use crate::replication::stream::{MESSAGE_BYTES, Repair, Stream};
+use crate::replication::stream::{MESSAGE_BYTES, Repair, ShareTime, Stream};
 use crate::rpc::message::{self, SendTime};
 use crate::transport::noise::DisconnectReason;
 use crate::transport::peer_error::PeerError;
@@ -109,8 +109,8 @@ impl Share {
         }
     }
 
-    fn now(&self) -> RunTime {
-        self.hub.run_time().min(self.clock.due) - self.clock.stood_still
+    fn share_time(&self) -> ShareTime {
+        ShareTime(self.hub.run_time().min(self.clock.due) - self.clock.stood_still)
     }
 
     pub(super) fn wake_worker(&self) {
@@ -142,7 +142,7 @@ impl Share {
     pub(super) fn add_stream(&mut self, to: NodeId, closed: Arc<Notify>) {
         self.streams.push(LinkedStream {
             to,
-            stream: Stream::new(self.first_unsealed.len(), self.now()),
+            stream: Stream::new(self.first_unsealed.len(), self.share_time()),
             link: None,
             is_registered: false,
             closed,
@@ -186,7 +186,7 @@ impl Share {
 
     /// How far a replica is behind; `None` while it is not the replica's turn.
     pub(super) fn measure_delay(&mut self, to: NodeId) -> Option<Delay> {
-        let now = self.now();
+        let now = self.share_time();
         let linked = self.streams.iter_mut().find(|linked| linked.to == to)?;
         let stream = &mut linked.stream;
         let lag = stream.measure_lag_of_replica(&self.first_unsealed, now);
@@ -210,7 +210,7 @@ impl Share {
 
     /// Age of the oldest change that a replica has not applied.
     pub(super) fn measure_lag(&mut self) -> Duration {
-        let now = self.now();
+        let now = self.share_time();
         let streams = self.streams.iter_mut();
         let lags = streams.map(|linked| linked.stream.measure_lag(&self.first_unsealed, now));
         lags.max().unwrap_or_default()
@@ -218,7 +218,7 @@ impl Share {
 
     /// Handles the acknowledgements that have arrived. Returns whether more may wait.
     pub(crate) fn receive(&mut self, cx: &mut Context<'_>) -> bool {
-        let now = self.now();
+        let now = self.share_time();
         let mut has_more = false;
         for linked in &mut self.streams {
             match linked.receive(&self.hub, now, cx) {
@@ -237,7 +237,7 @@ impl Share {
         payload: &mut Vec<u8>,
         left: &mut LeftShards,
     ) -> bool {
-        let now = self.now();
+        let now = self.share_time();
         let mut shards = self.unreleased.without(left.locked);
         let mut has_more = false;
         for linked in &mut self.streams {
@@ -293,7 +293,7 @@ impl Share {
 
     /// Ends the links whose acknowledgements are overdue, and the activity of a share without work.
     pub(crate) fn check(&mut self) {
-        let now = self.now();
+        let now = self.share_time();
         for linked in &mut self.streams {
             if linked.stream.is_overdue(now) {
                 linked.disconnect(&PeerError::Unresponsive.into());
@@ -310,7 +310,7 @@ impl Share {
     pub(crate) fn update_activity(&mut self) -> Option<Duration> {
         if !self.is_active && (self.has_sealed || self.has_work()) {
             // The time of a rest is no stall of a replica.
-            let now = self.now();
+            let now = self.share_time();
             for linked in &mut self.streams {
                 linked.stream.progress_at = now;
             }
@@ -367,7 +367,7 @@ impl LinkedStream {
     fn receive(
         &mut self,
         hub: &Hub,
-        now: RunTime,
+        now: ShareTime,
         cx: &mut Context<'_>,
     ) -> Result<bool, DisconnectReason> {
         if !self.is_registered
@@ -388,7 +388,7 @@ impl LinkedStream {
         Ok(true)
     }
 
-    fn acknowledge(&mut self, hub: &Hub, acknowledgement: &Acknowledgement, now: RunTime) {
+    fn acknowledge(&mut self, hub: &Hub, acknowledgement: &Acknowledgement, now: ShareTime) {
         let stream = &mut self.stream;
         // A later stream numbers its messages from 0 again, so this would acknowledge messages that
         // have not arrived.

@@ -1,10 +1,9 @@
 //! The messages of a stream: the changesets that go into the next one, and those that count as
 //! applied after an acknowledgement.
 
-use super::{KEEPALIVE, MESSAGE_BYTES, SentMessage, ShardPosition, Stream};
+use super::{KEEPALIVE, MESSAGE_BYTES, SentMessage, ShardPosition, ShareTime, Stream};
 use crate::replication::changesets::{ChangesetPart, PART_HEAD_BYTES, put_change};
 use crate::task_yield::LOCK_WAIT;
-use larder_base::clock::RunTime;
 use larder_store::keyspace::Keyspace;
 use larder_store::shard_set::ShardSet;
 use larder_store::transfer::changeset::ChangesetReader;
@@ -24,7 +23,7 @@ impl Stream {
         keyspace: &Keyspace,
         first_unsealed: &[u64],
         shards: &mut ShardSet,
-        now: RunTime,
+        now: ShareTime,
         payload: &mut Vec<u8>,
     ) -> bool {
         let is_full = self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX
@@ -201,7 +200,7 @@ impl Stream {
     }
 
     /// Records that the replica has applied the first `messages` messages of this stream.
-    pub(crate) fn record_applied(&mut self, messages: u64, now: RunTime) {
+    pub(crate) fn record_applied(&mut self, messages: u64, now: ShareTime) {
         let first = self.next_sequence - self.in_flight.len() as u64;
         // An acknowledgement counts all messages of the stream, so a repeated one changes nothing.
         for _ in first..messages.min(self.next_sequence) {

@@ -14,6 +14,7 @@ mod messages;
 mod tests;
 
 use std::collections::VecDeque;
+use std::ops::Add;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +33,26 @@ pub const MESSAGE_BYTES: usize = 64 * 1024;
 const KEEPALIVE: Duration = Duration::from_secs(2);
 /// A stream without an acknowledgement for this long gets a new link.
 const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A time on the clock of the stream's share. That clock also stops while the share's worker is
+/// late, so its times must not be compared with those of the node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ShareTime(pub(super) RunTime);
+
+impl ShareTime {
+    /// The time that has passed since `earlier`, or zero if that is later.
+    pub(crate) fn since(self, earlier: Self) -> Duration {
+        self.0.since(earlier.0)
+    }
+}
+
+impl Add<Duration> for ShareTime {
+    type Output = Self;
+
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0 + duration)
+    }
+}
 
 /// The slots of a replica, as its streams need them.
 #[derive(Clone, Debug, Default)]
@@ -94,18 +115,18 @@ pub(crate) struct Stream {
     /// The shard with which the next message begins.
     first_shard: usize,
     /// Last time at which the replica had everything or made progress.
-    pub(crate) progress_at: RunTime,
+    pub(crate) progress_at: ShareTime,
     /// Changesets that the replica has not applied, one for each shard, and a time at which they
     /// were sealed already.
-    checkpoint: (Vec<u64>, RunTime),
+    checkpoint: (Vec<u64>, ShareTime),
     /// Whether the replica has acknowledged all that this node has been able to send.
     is_caught_up: bool,
     /// Time of the first message since it last had.
-    behind_since: RunTime,
+    behind_since: ShareTime,
     /// Time of the last message.
-    sent_at: RunTime,
+    sent_at: ShareTime,
     /// Time at which the replica last acknowledged a message.
-    acknowledged_at: RunTime,
+    acknowledged_at: ShareTime,
     /// Changesets that the replica has applied since the last call of [`Stream::take_applied`].
     applied: Vec<(u8, u64)>,
 }
@@ -127,7 +148,7 @@ struct ShardPosition {
 
 #[derive(Debug)]
 struct SentMessage {
-    sent_at: RunTime,
+    sent_at: ShareTime,
     bytes: usize,
     /// Pairs of a shard and a changeset number. The replica has applied these once it acknowledges
     /// this message.
@@ -136,7 +157,7 @@ struct SentMessage {
 
 impl Stream {
     /// A stream without slots, which is not open.
-    pub(crate) fn new(shards: usize, now: RunTime) -> Self {
+    pub(crate) fn new(shards: usize, now: ShareTime) -> Self {
         Self {
             attachment: 0,
             is_open: false,
@@ -272,7 +293,7 @@ impl Stream {
 
     /// Time since some changeset was sealed that the replica has not applied. It is as exact as the
     /// calls are frequent.
-    pub(crate) fn measure_lag(&mut self, first_unsealed: &[u64], now: RunTime) -> Duration {
+    pub(crate) fn measure_lag(&mut self, first_unsealed: &[u64], now: ShareTime) -> Duration {
         // The checkpoint moves only when the replica has reached it. So a replica that makes steady
         // progress, but less than the primary, shows a growing lag.
         if self.has_applied(0..self.shards.len(), &self.checkpoint.0) {
@@ -292,7 +313,7 @@ impl Stream {
     pub(crate) fn measure_lag_of_replica(
         &mut self,
         first_unsealed: &[u64],
-        now: RunTime,
+        now: ShareTime,
     ) -> Duration {
         self.measure_lag(first_unsealed, now)
             .min(now.since(self.behind_since))
@@ -347,7 +368,7 @@ impl Stream {
 
     /// Whether a message has waited too long for its acknowledgement. Behind others, it waits from
     /// their acknowledgement on, so that a slow link does not fail while it works.
-    pub(crate) fn is_overdue(&self, now: RunTime) -> bool {
+    pub(crate) fn is_overdue(&self, now: ShareTime) -> bool {
         self.in_flight.front().is_some_and(|message| {
             now > message.sent_at.max(self.acknowledged_at) + ACKNOWLEDGEMENT_TIMEOUT
         })

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::messages::IN_FLIGHT_BYTES_MAX;
-use super::{ACKNOWLEDGEMENT_TIMEOUT, KEEPALIVE, MESSAGE_BYTES, Repair, Stream, StreamSlots};
+use super::{
+    ACKNOWLEDGEMENT_TIMEOUT, KEEPALIVE, MESSAGE_BYTES, Repair, ShareTime, Stream, StreamSlots,
+};
 use crate::replication::changesets::{changes, parts};
-use larder_base::clock::RunTime;
 use larder_base::slot::{Slot, slot_of};
 use larder_cluster::slot_set::SlotSet;
 use larder_store::compression::{Mode, STRING_BYTES_MAX};
@@ -24,7 +25,7 @@ struct Scene {
     keyspace: Keyspace,
     stream: Stream,
     slots: [Slot; 2],
-    now: RunTime,
+    now: ShareTime,
     /// Number of applied messages of the present stream.
     messages: u64,
     /// Changes that the replica has received, by slot.
@@ -44,7 +45,7 @@ impl Scene {
         let slots = ["a", "b"].map(|key| slot_of(key.as_bytes()));
         let numbers = slots.map(|slot| keyspace.shard_map().slot_in_shard(slot));
         let first = keyspace.lock(0).log_slots(&numbers);
-        let mut stream = Stream::new(1, RunTime::ZERO);
+        let mut stream = Stream::new(1, ShareTime::default());
         stream.hold(0, first);
         stream.join(stream_slots(&keyspace, &slots[..1], &[]));
         stream.open(1, &[]);
@@ -54,7 +55,7 @@ impl Scene {
             keyspace,
             stream,
             slots,
-            now: RunTime::ZERO,
+            now: ShareTime::default(),
             messages: 0,
             received,
             applied: None,
@@ -321,13 +322,13 @@ fn a_replica_is_not_blamed_for_a_worker_that_sends_slowly() {
             Duration::ZERO
         );
         scene.acknowledge();
-        scene.now += SECOND;
+        scene.now.0 += SECOND;
     }
 
     // Now the replica is always one message behind.
     assert!(scene.send(false).is_some());
     for seconds in 1..4 {
-        scene.now += SECOND;
+        scene.now.0 += SECOND;
         assert!(scene.send(false).is_some());
         scene.stream.record_applied(scene.messages - 1, scene.now);
         assert_eq!(
@@ -341,11 +342,11 @@ fn a_replica_is_not_blamed_for_a_worker_that_sends_slowly() {
 fn an_idle_stream_sends_signs_of_life() {
     let mut scene = Scene::new();
     assert_eq!(scene.send(false), None);
-    scene.now = RunTime::ZERO + KEEPALIVE;
+    scene.now = ShareTime::default() + KEEPALIVE;
     assert_eq!(scene.send(false), Some(0));
-    scene.now += SECOND;
+    scene.now.0 += SECOND;
     assert_eq!(scene.send(false), None, "there is no response yet");
-    let deadline = RunTime::ZERO + KEEPALIVE + ACKNOWLEDGEMENT_TIMEOUT;
+    let deadline = ShareTime::default() + KEEPALIVE + ACKNOWLEDGEMENT_TIMEOUT;
     assert!(!scene.stream.is_overdue(deadline));
     assert!(scene.stream.is_overdue(deadline + SECOND));
 }
