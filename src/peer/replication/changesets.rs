@@ -112,33 +112,17 @@ impl<'a> ChangesetPart<'a> {
     /// Splits the first part off a payload. `None` if it is malformed.
     fn split_first(payload: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (head, rest) = payload.split_first_chunk::<PART_HEAD_BYTES>()?;
-        let [
+        let [shard, ends_batch, number @ .., l0, l1, l2, l3] = *head;
+        let length = u32::from_le_bytes([l0, l1, l2, l3]);
+        let (changes, rest) = rest.split_at_checked(length as usize)?;
+
+        let part = Self {
             shard,
-            ends_batch @ (0 | 1),
-            n0,
-            n1,
-            n2,
-            n3,
-            n4,
-            n5,
-            n6,
-            n7,
-            length @ ..,
-        ] = *head
-        else {
-            return None;
+            ends_batch: ends_batch == 1,
+            number: u64::from_le_bytes(number),
+            changes,
         };
-        let number = u64::from_le_bytes([n0, n1, n2, n3, n4, n5, n6, n7]);
-        let (changes, rest) = rest.split_at_checked(u32::from_le_bytes(length) as usize)?;
-        Some((
-            Self {
-                shard,
-                ends_batch: ends_batch == 1,
-                number,
-                changes,
-            },
-            rest,
-        ))
+        (ends_batch <= 1).then_some((part, rest))
     }
 }
 

@@ -58,7 +58,7 @@ pub enum SealCost {
 
 /// The changes of one database in one shard. It exists only while another node replicates one of
 /// the slots.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ReplicationLog {
     shard: usize,
     /// For each slot of the shard, the changeset with its last change, or [`NOT_LOGGED`].
@@ -105,21 +105,7 @@ impl ReplicationLog {
             slots: vec![NOT_LOGGED; slots],
             invalidations: vec![0; slots],
             open_changeset: first_changeset,
-            records: Vec::new(),
-            dictionary: None,
-            accesses: Vec::new(),
-            has_gap: false,
-            segments: Vec::new(),
-            segment_bytes: 0,
-            saved_bytes: 0,
-            listed: HashSet::default(),
-            listed_bytes: 0,
-            seal_cost: SealCost::Low,
-            batch_changesets: 0,
-            sealed: VecDeque::new(),
-            sealed_bytes: 0,
-            shared_bytes: 0,
-            longest_bytes: 0,
+            ..Self::default()
         }
     }
 

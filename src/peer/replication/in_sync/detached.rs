@@ -275,20 +275,11 @@ impl InSyncSets {
         withheld: &SlotSet,
     ) -> Vec<ReplicaChange> {
         let mut changes = Vec::new();
-        for (process, replica) in &mut self.replicas {
+        for replica in self.replicas.values_mut() {
             replica.apply_missed_writes(self.node.streams(), missed);
             let slots = replica.ending_slots().without(&withheld.without(missed));
             if !slots.is_empty() {
-                let NodeProcess {
-                    id: replica,
-                    incarnation: replica_incarnation,
-                } = *process;
-                changes.push(ReplicaChange {
-                    replica,
-                    replica_incarnation,
-                    joins: false,
-                    slots: slots.to_ranges(),
-                });
+                changes.push(replica.change(false, &slots));
             }
         }
         changes

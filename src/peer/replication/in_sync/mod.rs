@@ -33,6 +33,7 @@ use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::replica_placement::Partners;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::SlotTable;
+use larder_cluster::slot_table::in_sync::ReplicaChange;
 
 /// Time between two checks while there is work, and between two proposals of this node.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -105,6 +106,7 @@ struct InSyncSets {
 }
 
 /// The copies at a node that replicates own slots, or should.
+#[derive(Default)]
 struct ReplicaCopies {
     process: NodeProcess,
     states: CopyStates<CopyState>,
@@ -131,17 +133,7 @@ impl ReplicaCopies {
     fn new(process: &NodeProcess) -> Self {
         Self {
             process: *process,
-            states: CopyStates::default(),
-            uncompared: SlotSet::default(),
-            planned_joins: SlotSet::default(),
-            leaves: SlotSet::default(),
-            published: SlotSet::default(),
-            mark: Vec::new(),
-            missed_slots: 0,
-            is_comparing: false,
-            failed_comparisons: 0,
-            stalled_since: None,
-            batches: CopyBatches::default(),
+            ..Self::default()
         }
     }
 
@@ -154,6 +146,16 @@ impl ReplicaCopies {
         self.states
             .slots(|state| state.may_be_in_sync() || state.is_resumed())
             .union(&self.planned_joins)
+    }
+
+    /// The proposal that it joins or leaves the in-sync members of some slots.
+    fn change(&self, joins: bool, slots: &SlotSet) -> ReplicaChange {
+        ReplicaChange {
+            replica: self.process.id,
+            replica_incarnation: self.process.incarnation,
+            joins,
+            slots: slots.to_ranges(),
+        }
     }
 
     /// Executes [`CopyStates::apply`].

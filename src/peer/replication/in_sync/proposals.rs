@@ -11,7 +11,6 @@ use larder_base::clock::RunTime;
 use larder_cluster::copies::{CopyEvent, CopyState};
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
-use larder_cluster::slot_table::in_sync::ReplicaChange;
 use larder_cluster::slot_table::{Sickness, TableChange};
 
 /// Time between two proposals that are not urgent, for each member. So all nodes together make 20 a
@@ -77,18 +76,8 @@ impl InSyncSets {
             }
             let joining = joining.intersection(&staying);
 
-            for (joins, slots) in [(false, listed.without(&staying)), (true, joining)] {
-                let NodeProcess {
-                    id: replica,
-                    incarnation: replica_incarnation,
-                } = *process;
-                changes.push(ReplicaChange {
-                    replica,
-                    replica_incarnation,
-                    joins,
-                    slots: slots.to_ranges(),
-                });
-            }
+            changes.push(replica.change(false, &listed.without(&staying)));
+            changes.push(replica.change(true, &joining));
         }
 
         // All members propose to the same leader, so the pause grows with their number, unless a

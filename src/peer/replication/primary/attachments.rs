@@ -15,8 +15,9 @@ use larder_cluster::slot_set::SlotSet;
 use larder_store::transfer::incoming::LostKey;
 
 /// What the attempts to attach a replica have found out about it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reach {
+    #[default]
     Connected,
     Disconnected,
     /// Its port refuses connections.

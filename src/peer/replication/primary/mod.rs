@@ -96,6 +96,7 @@ struct StreamsState {
 }
 
 /// A process to which each share has a stream.
+#[derive(Default)]
 struct Replica {
     process: NodeProcess,
     /// Slots of which it has a complete copy.
@@ -240,12 +241,7 @@ impl ReplicaStreams {
         for &process in &added {
             let replica = Replica {
                 process,
-                slots: SlotSet::default(),
-                counted: SlotSet::default(),
-                opening: 0,
-                reach: Reach::Connected,
-                is_silent: false,
-                closed: Arc::default(),
+                ..Replica::default()
             };
             for mut share in self.each_share() {
                 share.add_stream(process.id, Arc::clone(&replica.closed));

@@ -88,7 +88,7 @@ pub(crate) struct Repair {
 }
 
 /// A stream, and the state that continues from one attachment to the next.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Stream {
     /// Number of the present attachment; 0 before the first.
     pub(crate) attachment: u64,
@@ -116,9 +116,10 @@ pub(crate) struct Stream {
     first_shard: usize,
     /// Last time at which the replica had everything or made progress.
     pub(crate) progress_at: ShareTime,
-    /// Changesets that the replica has not applied, one for each shard, and a time at which they
-    /// were sealed already.
-    checkpoint: (Vec<u64>, ShareTime),
+    /// Changesets that the replica has not applied, one for each shard.
+    checkpoint: Vec<u64>,
+    /// A time at which these were sealed already.
+    checkpoint_at: ShareTime,
     /// Whether the replica has acknowledged all that this node has been able to send.
     is_caught_up: bool,
     /// Time of the first message since it last had.
@@ -159,27 +160,14 @@ impl Stream {
     /// A stream without slots, which is not open.
     pub(crate) fn new(shards: usize, now: ShareTime) -> Self {
         Self {
-            attachment: 0,
-            is_open: false,
-            longest_wait: Duration::ZERO,
-            lost_shard: None,
-            slots: StreamSlots::default(),
             shards: vec![ShardPosition::default(); shards],
-            in_flight: VecDeque::new(),
-            in_flight_bytes: 0,
-            next_sequence: 0,
-            known_missing: 0,
-            dictionary: None,
-            replica_dictionary: None,
-            split_changeset: None,
-            first_shard: 0,
             progress_at: now,
-            checkpoint: (Vec::new(), now),
+            checkpoint_at: now,
             is_caught_up: true,
             behind_since: now,
             sent_at: now,
             acknowledged_at: now,
-            applied: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -296,16 +284,14 @@ impl Stream {
     pub(crate) fn measure_lag(&mut self, first_unsealed: &[u64], now: ShareTime) -> Duration {
         // The checkpoint moves only when the replica has reached it. So a replica that makes steady
         // progress, but less than the primary, shows a growing lag.
-        if self.has_applied(0..self.shards.len(), &self.checkpoint.0) {
-            self.checkpoint = (
-                first_unsealed
-                    .iter()
-                    .map(|end| end.saturating_sub(1))
-                    .collect(),
-                now,
-            );
+        if self.has_applied(0..self.shards.len(), &self.checkpoint) {
+            self.checkpoint = first_unsealed
+                .iter()
+                .map(|end| end.saturating_sub(1))
+                .collect();
+            self.checkpoint_at = now;
         }
-        now.since(self.checkpoint.1)
+        now.since(self.checkpoint_at)
     }
 
     /// The part of [`Self::measure_lag`] that is the replica's fault. It ends whenever the replica has all
