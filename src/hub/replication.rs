@@ -32,6 +32,7 @@ use larder_cluster::slot_set::{SharedSlotSet, SlotSet};
 use larder_store::key::ShardMap;
 use larder_store::keyspace::Keyspace;
 use larder_store::keyspace::log_signals::LogSignals;
+use larder_store::transfer::changeset::ChangesetNumber;
 
 /// Shorter lists of writes may have several for one slot, because sorting costs more than it saves.
 pub const DEDUPLICATED_WRITES_MIN: usize = 512;
@@ -43,7 +44,7 @@ pub struct WritePosition {
     pub slot: Option<Slot>,
     pub shard: u8,
     /// Number of the changeset that has the write.
-    pub changeset: u64,
+    pub changeset: ChangesetNumber,
 }
 
 /// Makes the task with which the worker of this number sends changes to the replicas.
@@ -100,14 +101,14 @@ struct ReplicaSet {
     /// Number of slots with these replicas. A set without slots is free.
     slots: usize,
     /// The last changeset that all nodes have applied.
-    applied: Option<u64>,
+    applied: Option<ChangesetNumber>,
 }
 
 /// Progress of all replicas in one shard.
 #[derive(Debug)]
 struct ShardProgress {
     /// For each node the last changeset that it has applied.
-    applied: HashMap<NodeId, u64, RandomState>,
+    applied: HashMap<NodeId, ChangesetNumber, RandomState>,
     /// The replicas that count, for each slot that has any, as an index into `sets`. Each write is
     /// looked up here, so it is a list indexed by `LocalSlot`. The list is empty until a slot has a
     /// replica.
@@ -331,9 +332,13 @@ impl Replication {
 
     /// The position for which a write to all slots of a shard waits. `changeset` is that of the
     /// shard's log, if it has one.
-    pub fn position_of_shard(&self, shard: usize, changeset: Option<u64>) -> Option<WritePosition> {
-        let changeset =
-            changeset.or_else(|| (!self.shards[shard].lock().missed.is_empty()).then_some(0))?;
+    pub fn position_of_shard(
+        &self,
+        shard: usize,
+        changeset: Option<ChangesetNumber>,
+    ) -> Option<WritePosition> {
+        let has_missed = || !self.shards[shard].lock().missed.is_empty();
+        let changeset = changeset.or_else(|| has_missed().then_some(ChangesetNumber::START))?;
         Some(WritePosition {
             slot: None,
             shard: shard as u8,
@@ -394,7 +399,7 @@ impl Replication {
 
     /// Records that a node has applied all changesets of a shard up to this one, as far as they
     /// have changes for it.
-    pub fn record_applied(&self, node: NodeId, shard: u8, changeset: u64) {
+    pub fn record_applied(&self, node: NodeId, shard: u8, changeset: ChangesetNumber) {
         let Some(shard) = self.shards.get(usize::from(shard)) else {
             return;
         };
@@ -565,7 +570,7 @@ impl ShardProgress {
         }
     }
 
-    fn has_changeset(&self, node: &NodeId, changeset: u64) -> bool {
+    fn has_changeset(&self, node: &NodeId, changeset: ChangesetNumber) -> bool {
         self.applied
             .get(node)
             .is_some_and(|applied| *applied >= changeset)

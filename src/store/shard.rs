@@ -13,6 +13,7 @@ use crate::memory::defrag::Defragmenter;
 use crate::memory::object::Object;
 use crate::memory::sparse_slabs::DeletionBurst;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
+use crate::transfer::changeset::ChangesetNumber;
 use larder_base::limits::DATABASES_MAX;
 use larder_base::rng::Rng;
 use larder_base::rules::lookup::RuleSet;
@@ -64,7 +65,7 @@ pub struct Shard {
     /// Whether a database has a [replication log](crate::transfer).
     pub(super) has_log: bool,
     /// Number of the first changeset of the next log. No number is used twice.
-    pub(super) next_changeset: u64,
+    pub(super) next_changeset: ChangesetNumber,
     /// See `Keyspace::take_copy_losses`.
     copy_losses: Arc<AtomicU64>,
     /// Change of memory usage that was not published yet.
@@ -107,7 +108,7 @@ impl Shard {
             events_enabled: false,
             modified_keys_enabled: false,
             has_log: false,
-            next_changeset: 1,
+            next_changeset: ChangesetNumber::START.next(),
             copy_losses,
             touched_dbs: 0,
             unpublished_usage: MemoryUsage::default(),

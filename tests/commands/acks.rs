@@ -7,6 +7,7 @@ use larder::command::families;
 use larder::config::Config;
 use larder::config::choices::WriteAcks;
 use larder::resp::args::OwnedArgs;
+use larder::store::transfer::changeset::ChangesetNumber;
 use support::embedded::EmbeddedServer;
 
 const REPLICA: NodeId = NodeId([1; NODE_ID_BYTES]);
@@ -66,7 +67,7 @@ fn replicated_server(mode: WriteAcks) -> EmbeddedServer {
         {
             replication.set_replicas(slot, &[REPLICA]);
         }
-        replication.record_applied(REPLICA, shard as u8, first_changeset - 1);
+        replication.record_applied(REPLICA, shard as u8, first_changeset.previous());
     }
     server
 }
@@ -142,7 +143,7 @@ fn an_applied_write_is_not_awaited() {
         server
             .hub
             .replication
-            .record_applied(REPLICA, shard as u8, u64::MAX);
+            .record_applied(REPLICA, shard as u8, ChangesetNumber(u64::MAX));
     }
     assert!(
         !waits(&mut server, "SET k v NX"),

@@ -178,6 +178,7 @@ mod tests {
     use larder_hub::clients::{Client, signal};
     use larder_hub::replication::{DEDUPLICATED_WRITES_MIN, Replication, WritePosition};
     use larder_store::key::ShardMap;
+    use larder_store::transfer::changeset::ChangesetNumber;
 
     const NODE: NodeId = NodeId([1; 20]);
 
@@ -186,7 +187,7 @@ mod tests {
         WritePosition {
             slot: Slot::new(slot),
             shard: 0,
-            changeset,
+            changeset: ChangesetNumber(changeset),
         }
     }
 
@@ -243,14 +244,14 @@ mod tests {
         for changeset in 1..1000 {
             writes.add(&replication, write(changeset as u16 % 100, changeset));
             writes.end_command(false, true);
-            replication.record_applied(NODE, 0, changeset);
+            replication.record_applied(NODE, 0, ChangesetNumber(changeset));
             assert!(writes.recent.len() <= PRUNED_WRITES_MIN);
         }
         assert_eq!(writes.copies(&replication, &client), Some(1));
         writes.add(&replication, write(0, 1000));
         assert_eq!(writes.copies(&replication, &client), Some(0));
         assert_eq!(client.take_signals(), 0);
-        replication.record_applied(NODE, 0, 1000);
+        replication.record_applied(NODE, 0, ChangesetNumber(1000));
         assert_eq!(client.take_signals(), signal::RESUME);
         assert_eq!(writes.copies(&replication, &client), Some(1));
     }
@@ -260,7 +261,7 @@ mod tests {
         let replication = replication(1);
         let client = Client::detached(UnixTime::ZERO);
         let mut writes = ReplicatedWrites::default();
-        replication.record_applied(NODE, 0, 9);
+        replication.record_applied(NODE, 0, ChangesetNumber(9));
         for slot in [0, 1] {
             writes.add(&replication, write(slot, 9));
         }
@@ -291,7 +292,7 @@ mod tests {
         writes.end_command(true, true);
         let awaited = writes.take_awaited().expect("a reply waits");
         assert_eq!((awaited.writes, awaited.failovers), (vec![write(1, 2)], 1));
-        replication.record_applied(NODE, 0, 2);
+        replication.record_applied(NODE, 0, ChangesetNumber(2));
         assert_eq!(
             writes.copies(&replication, &client),
             None,

@@ -35,6 +35,7 @@ use larder_hub::replication::WritePosition;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::shard_set::ShardSet;
+use larder_store::transfer::changeset::ChangesetNumber;
 
 /// Notes the writes of a command, whose shards must still be locked, if other nodes replicate this
 /// one.
@@ -94,7 +95,7 @@ fn has_old_copy(cx: &mut Cx<'_>) -> bool {
         return false;
     };
 
-    changeset == shard.open_changeset()
+    Some(changeset) == shard.open_changeset()
         || !cx.hub.replication.is_applied(WritePosition {
             slot: Some(slot),
             shard: number as u8,
@@ -182,7 +183,7 @@ fn note_slot(cx: &mut Cx<'_>, slot: Slot) {
     let at = WritePosition {
         slot: Some(slot),
         shard: number as u8,
-        changeset: changeset.unwrap_or(0),
+        changeset: changeset.unwrap_or(ChangesetNumber::START),
     };
     cx.session
         .replicated_writes

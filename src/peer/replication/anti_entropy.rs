@@ -39,6 +39,7 @@ use larder_cluster::slot_table::Member;
 use larder_hub::cluster::counters::increment;
 use larder_store::index::ScanPosition;
 use larder_store::shard_set::ShardSet;
+use larder_store::transfer::changeset::ChangesetNumber;
 use larder_store::transfer::digest::SAMPLED_NAME_MAX;
 
 /// Pause for each byte of cost, for each other member. Such a byte counts as 8 ns on either node:
@@ -208,7 +209,7 @@ async fn differences(
 
     // The checksums of a slot are comparable only if it does not change in between, so its last
     // change is noted first.
-    let before: Vec<(Slot, u64)> = in_sync
+    let before: Vec<(Slot, ChangesetNumber)> = in_sync
         .iter()
         .filter_map(|slot| Some((slot, last_change(node, slot)?)))
         .collect();
@@ -221,7 +222,7 @@ async fn differences(
 
     // Changes that are still on their way would show as differences, so the replica must have
     // applied them before it computes its checksums.
-    let mut positions = vec![0; node.hub().keyspace.shards()];
+    let mut positions = vec![ChangesetNumber::START; node.hub().keyspace.shards()];
     for (slot, changeset) in &before {
         let position = &mut positions[node.hub().keyspace.shard_map().shard_of(*slot)];
         *position = (*changeset).max(*position);
@@ -274,7 +275,7 @@ fn attached_slots(node: &Node, replica: NodeProcess) -> SlotSet {
 }
 
 /// The changeset with the last change of a slot; `None` while a command holds its shard.
-fn last_change(node: &Node, slot: Slot) -> Option<u64> {
+fn last_change(node: &Node, slot: Slot) -> Option<ChangesetNumber> {
     let keyspace = &node.hub().keyspace;
     let shard_map = node.hub().keyspace.shard_map();
     keyspace

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::rpc::message::{self, SendTime};
 use larder_base::slot::Slot;
 use larder_store::compression::DictionaryName;
+use larder_store::transfer::changeset::ChangesetNumber;
 use larder_store::transfer::incoming::LostKey;
 
 /// Length of a part without its changes.
@@ -88,7 +89,7 @@ pub struct ChangesetPart<'a> {
     /// Whether the replica can apply the changes up to the end of this part.
     pub ends_batch: bool,
     /// Number of the changeset in the log of the shard.
-    pub number: u64,
+    pub number: ChangesetNumber,
     pub changes: &'a [u8],
 }
 
@@ -104,7 +105,7 @@ impl<'a> ChangesetPart<'a> {
         let mut head = [0; PART_HEAD_BYTES];
         head[0] = self.shard;
         head[1] = u8::from(self.ends_batch);
-        head[2..10].copy_from_slice(&self.number.to_le_bytes());
+        head[2..10].copy_from_slice(&self.number.0.to_le_bytes());
         head[10..].copy_from_slice(&(self.changes.len() as u32).to_le_bytes());
         head
     }
@@ -119,7 +120,7 @@ impl<'a> ChangesetPart<'a> {
         let part = Self {
             shard,
             ends_batch: ends_batch == 1,
-            number: u64::from_le_bytes(number),
+            number: ChangesetNumber(u64::from_le_bytes(number)),
             changes,
         };
         (ends_batch <= 1).then_some((part, rest))
@@ -175,7 +176,7 @@ fn split_all<'a, T>(
 
 #[cfg(test)]
 mod tests {
-    use super::{ChangesetPart, changes, parts, put_change};
+    use super::{ChangesetNumber, ChangesetPart, changes, parts, put_change};
     use larder_base::slot::Slot;
 
     #[test]
@@ -190,19 +191,19 @@ mod tests {
             ChangesetPart {
                 shard: 3,
                 ends_batch: false,
-                number: 1 << 40,
+                number: ChangesetNumber(1 << 40),
                 changes: first,
             },
             ChangesetPart {
                 shard: 3,
                 ends_batch: true,
-                number: 1 << 40,
+                number: ChangesetNumber(1 << 40),
                 changes: second,
             },
             ChangesetPart {
                 shard: 255,
                 ends_batch: true,
-                number: 0,
+                number: ChangesetNumber::START,
                 changes: &[],
             },
         ];

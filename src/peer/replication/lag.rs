@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use larder_base::clock::MonoTime;
+use larder_store::transfer::changeset::ChangesetNumber;
 
 /// Age of a change that a replica lacks, from which SETs of new keys wait.
 const LAG_MAX: Duration = Duration::from_millis(100);
@@ -20,13 +21,13 @@ pub(crate) struct SealHistory(VecDeque<Sample>);
 #[derive(Debug)]
 struct Sample {
     taken_at: MonoTime,
-    changesets: Vec<u64>,
+    changesets: Vec<ChangesetNumber>,
 }
 
 impl SealHistory {
     /// Takes a sample. `first_unsealed` has the next changeset of each shard.
-    pub(crate) fn record(&mut self, first_unsealed: &[u64], now: MonoTime) {
-        let changesets = || first_unsealed.iter().map(|end| end.saturating_sub(1));
+    pub(crate) fn record(&mut self, first_unsealed: &[ChangesetNumber], now: MonoTime) {
+        let changesets = || first_unsealed.iter().map(|end| end.previous());
         let is_outdated = |last: &Sample| {
             now >= last.taken_at + SAMPLE && !changesets().eq(last.changesets.iter().copied())
         };
@@ -43,7 +44,7 @@ impl SealHistory {
 
     /// For each shard the last changeset that was sealed `LAG_MAX` ago; empty if there is no
     /// such sample.
-    pub(crate) fn due_changesets(&self, now: MonoTime) -> &[u64] {
+    pub(crate) fn due_changesets(&self, now: MonoTime) -> &[ChangesetNumber] {
         self.0
             .front()
             .filter(|first| first.is_due(now))
@@ -59,7 +60,7 @@ impl Sample {
 
 #[cfg(test)]
 mod tests {
-    use super::{LAG_MAX, SAMPLE, SealHistory};
+    use super::{ChangesetNumber, LAG_MAX, SAMPLE, SealHistory};
     use larder_base::clock::{MonoTime, millis};
 
     #[test]
@@ -68,10 +69,10 @@ mod tests {
         let steps = millis(LAG_MAX) / millis(SAMPLE);
         for changeset in 0..10 * steps {
             let now = MonoTime::ZERO + SAMPLE * changeset as u32;
-            history.record(&[changeset + 1], now);
+            history.record(&[ChangesetNumber(changeset + 1)], now);
             assert_eq!(
                 history.due_changesets(now),
-                changeset.checked_sub(steps).as_slice()
+                changeset.checked_sub(steps).map(ChangesetNumber).as_slice()
             );
             assert!(history.0.len() as u64 <= steps + 1);
         }

@@ -8,6 +8,7 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::rpc::numbers::ChangesetId;
 use larder_base::clock::Clock;
 use larder_cluster::absences::SnapshotProgress;
 use larder_cluster::bootstrap;
@@ -276,7 +277,7 @@ pub enum RpcResponse {
         /// Slots of the streams of which the replica has a complete copy, as ascending ranges.
         slots: Vec<(u16, u16)>,
         /// For each shard of the primary, the last changeset that the replica has applied.
-        changesets: Vec<(u8, u64)>,
+        changesets: Vec<ChangesetId>,
         /// For each stream its first lost keys, which the replica needs as a whole.
         missing: Vec<Vec<LostKey>>,
     },

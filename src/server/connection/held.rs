@@ -187,6 +187,7 @@ mod tests {
     use larder_resp::output::OutputMark;
     use larder_resp::reply::{Proto, Reply};
     use larder_store::key::ShardMap;
+    use larder_store::transfer::changeset::ChangesetNumber;
 
     const NODES: [NodeId; 2] = [NodeId([1; 20]), NodeId([2; 20])];
 
@@ -222,7 +223,7 @@ mod tests {
             let at = WritePosition {
                 slot: Slot::new(slot),
                 shard: slot as u8,
-                changeset,
+                changeset: ChangesetNumber(changeset),
             };
             self.writes.add(&self.replication, at);
             self.writes.end_command(waits, true);
@@ -263,17 +264,23 @@ mod tests {
         connection.write(1, 3, false);
         connection.write(0, 4, true);
         assert_eq!(connection.send(), Ok(vec![]));
-        connection.replication.record_applied(NODES[1], 1, 9);
+        connection
+            .replication
+            .record_applied(NODES[1], 1, ChangesetNumber(9));
         assert_eq!(
             connection.send(),
             Ok(vec![]),
             "the unconditional SET before it is not applied yet"
         );
         connection.client.take_signals();
-        connection.replication.record_applied(NODES[0], 0, 3);
+        connection
+            .replication
+            .record_applied(NODES[0], 0, ChangesetNumber(3));
         assert_eq!(connection.client.take_signals(), signal::RESUME);
         assert_eq!(connection.send(), Ok(vec![2, 3]));
-        connection.replication.record_applied(NODES[0], 0, 4);
+        connection
+            .replication
+            .record_applied(NODES[0], 0, ChangesetNumber(4));
         assert_eq!(connection.client.take_signals(), signal::RESUME);
         assert_eq!(connection.send(), Ok(vec![4]));
     }
@@ -287,9 +294,13 @@ mod tests {
         let last = connection.held.0.pop_back().expect("two batches");
         connection.held.push(connection.reply.start(), last.awaited);
         assert_eq!(connection.send(), Ok(vec![1]));
-        connection.replication.record_applied(NODES[0], 0, 2);
+        connection
+            .replication
+            .record_applied(NODES[0], 0, ChangesetNumber(2));
         assert_eq!(connection.send(), Ok(vec![]));
-        connection.replication.record_applied(NODES[0], 0, 3);
+        connection
+            .replication
+            .record_applied(NODES[0], 0, ChangesetNumber(3));
         assert_eq!(connection.send(), Ok(vec![2, 3]));
     }
 
@@ -323,7 +334,9 @@ mod tests {
             0,
             "the other replica lacks the write"
         );
-        connection.replication.record_applied(NODES[1], 0, 1);
+        connection
+            .replication
+            .record_applied(NODES[1], 0, ChangesetNumber(1));
         assert_eq!(connection.client.take_signals(), signal::RESUME);
         assert_eq!(connection.send(), Ok(vec![1]));
     }
@@ -338,14 +351,14 @@ mod tests {
         assert_eq!(connection.held.0.len(), HELD_BATCHES_MAX);
         connection
             .replication
-            .record_applied(NODES[0], 0, changesets - 1);
+            .record_applied(NODES[0], 0, ChangesetNumber(changesets - 1));
         assert_eq!(
             connection.send().map(|sent| sent.len()),
             Ok(HELD_BATCHES_MAX - 1)
         );
         connection
             .replication
-            .record_applied(NODES[0], 0, changesets);
+            .record_applied(NODES[0], 0, ChangesetNumber(changesets));
         assert_eq!(
             connection.send().map(|sent| sent.last().copied()),
             Ok(Some(changesets))

@@ -1,4 +1,4 @@
-//! A sealed changeset of a replication log.
+//! A sealed changeset of a replication log, and its number.
 //!
 //! ```text
 //! changeset  segments
@@ -25,11 +25,55 @@ use crate::transfer::send_buffer::{EntryHeader, SharedEntry};
 /// Slot and length before each frame.
 const HEAD_BYTES: usize = 6;
 
+/// Defines a kind of number, so that the compiler refuses to compare it with another kind. In
+/// memory and in messages it is a plain `u64`.
+#[macro_export]
+macro_rules! number_type {
+    ($(#[$attribute:meta])* $name:ident) => {
+        $(#[$attribute])*
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+        #[derive(serde::Serialize, serde::Deserialize)]
+        #[serde(transparent)]
+        pub struct $name(pub u64);
+
+        impl $name {
+            /// The number after this one.
+            #[inline]
+            pub const fn next(self) -> Self {
+                Self(self.0 + 1)
+            }
+
+            /// `None` for 0, which stands for none in a message.
+            #[inline]
+            pub fn non_zero(self) -> Option<Self> {
+                (self.0 != 0).then_some(self)
+            }
+        }
+    };
+}
+
+number_type! {
+    /// The place of a changeset in the log of its shard, from 1. It also stands for all earlier
+    /// changesets.
+    ChangesetNumber
+}
+
+impl ChangesetNumber {
+    /// The place before the first changeset, which each replica has reached.
+    pub const START: Self = Self(0);
+
+    /// The place before this one. [`Self::START`] has none, and stays.
+    #[inline]
+    pub const fn previous(self) -> Self {
+        Self(self.0.saturating_sub(1))
+    }
+}
+
 /// Changes of one shard between two points in time at which no command was running there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changeset {
     /// Position in the log of the shard.
-    pub number: u64,
+    pub number: ChangesetNumber,
     /// Changes of all replicated slots, in order.
     pub(super) segments: Vec<Segment>,
     /// The dictionary of the stored bytes in its frames.

@@ -27,6 +27,7 @@ use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::local_slot::LocalSlot;
 use crate::shard::ONLY_DB;
+use crate::transfer::changeset::ChangesetNumber;
 use crate::transfer::dirty_keys::{DIRTY_KEYS_MAX_BYTES, DirtyKeysId};
 use crate::transfer::log::{ATOMIC_BATCH_BYTES_MAX, SealCost};
 use crate::transfer::send_buffer::SendBuffer;
@@ -456,7 +457,7 @@ impl SlotExport {
         number: usize,
         now_ms: u64,
         out: &mut SendBuffer,
-    ) -> Option<u64> {
+    ) -> Option<ChangesetNumber> {
         let at = self
             .dirty_keys
             .iter()

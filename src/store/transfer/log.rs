@@ -14,6 +14,7 @@
 //! A full log never blocks a write.
 
 use std::collections::{HashSet, VecDeque};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use ahash::RandomState;
@@ -22,7 +23,7 @@ use bytes::Bytes;
 use crate::compression::{Dictionary, DictionaryName};
 use crate::cpu;
 use crate::local_slot::LocalSlot;
-use crate::transfer::changeset::{Changeset, Segment, filtered, put_frame};
+use crate::transfer::changeset::{Changeset, ChangesetNumber, Segment, filtered, put_frame};
 use crate::transfer::dirty_keys::KEY_OVERHEAD_BYTES;
 use crate::transfer::record::Record;
 use crate::transfer::send_buffer::SLICE_BYTES;
@@ -63,11 +64,11 @@ pub(crate) struct ReplicationLog {
     shard: usize,
     /// For each slot of the shard, the changeset with its last change, or [`NOT_LOGGED`].
     slots: Vec<u64>,
-    /// For each slot, the last changeset that has changed or removed an existing key; 0 for none.
-    invalidations: Vec<u64>,
+    /// For each slot, the last changeset that has changed or removed an existing key.
+    invalidations: Vec<Option<NonZeroU64>>,
     /// Number of the changeset that takes the present changes. It grows by one whenever a changeset
     /// is sealed.
-    pub(crate) open_changeset: u64,
+    pub(crate) open_changeset: ChangesetNumber,
     /// Encoded changes of the open changeset.
     pub(super) records: Vec<u8>,
     /// See [`Changeset::dictionary`]. It is that of the first compressed value that has changed.
@@ -99,11 +100,11 @@ pub(crate) struct ReplicationLog {
 
 impl ReplicationLog {
     /// A log for a shard with this number of slots, none of which is logged.
-    pub(super) fn new(shard: usize, slots: usize, first_changeset: u64) -> Self {
+    pub(super) fn new(shard: usize, slots: usize, first_changeset: ChangesetNumber) -> Self {
         Self {
             shard,
             slots: vec![NOT_LOGGED; slots],
-            invalidations: vec![0; slots],
+            invalidations: vec![None; slots],
             open_changeset: first_changeset,
             ..Self::default()
         }
@@ -116,19 +117,20 @@ impl ReplicationLog {
     }
 
     /// Number of the changeset with the last change of a slot; `None` if the slot is not logged.
-    pub(super) fn last_change(&self, slot: LocalSlot) -> Option<u64> {
+    pub(super) fn last_change(&self, slot: LocalSlot) -> Option<ChangesetNumber> {
         self.slots
             .get(slot.index())
             .filter(|changeset| **changeset != NOT_LOGGED)
-            .map(|changeset| changeset & !UNCHANGED)
+            .map(|changeset| ChangesetNumber(changeset & !UNCHANGED))
     }
 
     /// As [`Self::last_change`], but also `None` if the slot has not changed since its log began.
-    pub(super) fn last_logged_change(&self, slot: LocalSlot) -> Option<u64> {
+    pub(super) fn last_logged_change(&self, slot: LocalSlot) -> Option<ChangesetNumber> {
         self.slots
             .get(slot.index())
             .copied()
             .filter(|&changeset| changeset < UNCHANGED)
+            .map(ChangesetNumber)
     }
 
     /// Prefetches the [last change](Self::last_change) of a slot, and the end of the open
@@ -144,11 +146,9 @@ impl ReplicationLog {
     }
 
     /// See [`Shard::last_invalidation`](crate::shard::Shard::last_invalidation).
-    pub(super) fn last_invalidation(&self, slot: LocalSlot) -> Option<u64> {
-        self.invalidations
-            .get(slot.index())
-            .copied()
-            .filter(|&changeset| changeset != 0)
+    pub(super) fn last_invalidation(&self, slot: LocalSlot) -> Option<ChangesetNumber> {
+        let changeset = (*self.invalidations.get(slot.index())?)?;
+        Some(ChangesetNumber(changeset.get()))
     }
 
     /// Records that a logged slot changes. All changes `invalidate` a value of the replicas, except
@@ -158,9 +158,10 @@ impl ReplicationLog {
             self.has_slot(slot),
             "the mark would add the slot to the log"
         );
-        self.slots[slot.index()] = self.open_changeset;
+        let ChangesetNumber(open) = self.open_changeset;
+        self.slots[slot.index()] = open;
         if invalidates {
-            self.invalidations[slot.index()] = self.open_changeset;
+            self.invalidations[slot.index()] = NonZeroU64::new(open);
         }
     }
 
@@ -168,7 +169,7 @@ impl ReplicationLog {
     pub(super) fn add_slot(&mut self, slot: LocalSlot) {
         // A slot with another replica keeps its last change, for which replies may still wait.
         if !self.has_slot(slot) {
-            self.slots[slot.index()] = UNCHANGED | (self.open_changeset - 1);
+            self.slots[slot.index()] = UNCHANGED | self.open_changeset.previous().0;
         }
     }
 
@@ -341,7 +342,7 @@ impl ReplicationLog {
         debug_assert!(
             self.sealed
                 .back()
-                .is_none_or(|last| last.number + 1 == self.open_changeset)
+                .is_none_or(|last| last.number.next() == self.open_changeset)
         );
         let changeset = Arc::new(Changeset {
             number: self.open_changeset,
@@ -354,7 +355,7 @@ impl ReplicationLog {
         if !ends_batch {
             self.dictionary.clone_from(&changeset.dictionary);
         }
-        self.open_changeset += 1;
+        self.open_changeset = self.open_changeset.next();
         self.segment_bytes = 0;
         self.saved_bytes = 0;
         self.seal_cost = if ends_batch {
@@ -403,14 +404,14 @@ impl ReplicationLog {
     }
 
     /// The sealed changesets from `number` on; `None` if some are no longer there.
-    pub(super) fn changesets_from(&self, number: u64) -> Option<Vec<Arc<Changeset>>> {
-        let wanted = usize::try_from(self.open_changeset.checked_sub(number)?).ok()?;
+    pub(super) fn changesets_from(&self, number: ChangesetNumber) -> Option<Vec<Arc<Changeset>>> {
+        let wanted = usize::try_from(self.open_changeset.0.checked_sub(number.0)?).ok()?;
         let first = self.sealed.len().checked_sub(wanted)?;
         Some(self.sealed.range(first..).cloned().collect())
     }
 
     /// Drops the sealed changesets before `number`. Returns whether there were any.
-    pub(super) fn release_changesets(&mut self, number: u64) -> bool {
+    pub(super) fn release_changesets(&mut self, number: ChangesetNumber) -> bool {
         let before = self.sealed.len();
         while self
             .sealed
@@ -437,7 +438,7 @@ impl ReplicationLog {
         self.longest_bytes = 0;
         self.batch_changesets = 0;
         // The number is skipped, so even a replica that had all sealed changesets notices the loss.
-        self.open_changeset += 1;
+        self.open_changeset = self.open_changeset.next();
         self.has_gap = true;
     }
 

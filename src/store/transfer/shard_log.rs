@@ -14,7 +14,7 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::guard::ShardGuard;
 use crate::local_slot::LocalSlot;
 use crate::shard::{ONLY_DB, Shard};
-use crate::transfer::changeset::Changeset;
+use crate::transfer::changeset::{Changeset, ChangesetNumber};
 use crate::transfer::log::{ReplicationLog, SealCost};
 
 /// The backlog of a node may take `maxmemory` divided by this, within the next two bounds.
@@ -36,7 +36,7 @@ impl Keyspace {
 impl ShardGuard<'_> {
     /// Logs the changes of slots from now on. Returns the first changeset with them: a new
     /// replica has all earlier ones. Call it again for each further replica of a slot.
-    pub fn log_slots(&mut self, slots: &[LocalSlot]) -> u64 {
+    pub fn log_slots(&mut self, slots: &[LocalSlot]) -> ChangesetNumber {
         let number = self.number();
         let first_changeset = self.next_changeset;
         let slot_count = self.keyspace.shard_map().of_shard(number).slots_per_shard();
@@ -115,17 +115,18 @@ impl Shard {
         self.has_log = false;
     }
 
-    /// Number of the changeset that has all changes until now; 0 if there were none. `None` if no
-    /// node replicates a slot of this shard.
-    pub fn log_position(&self) -> Option<u64> {
-        self.log()
-            .map(|log| log.open_changeset - u64::from(log.is_open_changeset_empty()))
+    /// Number of the changeset that has all changes until now. `None` if no node replicates a slot
+    /// of this shard.
+    pub fn log_position(&self) -> Option<ChangesetNumber> {
+        self.log().map(|log| {
+            ChangesetNumber(log.open_changeset.0 - u64::from(log.is_open_changeset_empty()))
+        })
     }
 
-    /// Number of the first changeset that is not sealed; 0 if no node replicates a slot of this
-    /// shard.
-    pub fn open_changeset(&self) -> u64 {
-        self.log().map_or(0, |log| log.open_changeset)
+    /// Number of the first changeset that is not sealed. `None` if no node replicates a slot of
+    /// this shard.
+    pub fn open_changeset(&self) -> Option<ChangesetNumber> {
+        self.log().map(|log| log.open_changeset)
     }
 
     /// Expected time of the next [seal](ShardGuard::seal).
@@ -137,24 +138,24 @@ impl Shard {
 
     /// Number of the changeset that has the last change of a slot. `None` if no node
     /// replicates the slot.
-    pub fn last_change(&self, slot: LocalSlot) -> Option<u64> {
+    pub fn last_change(&self, slot: LocalSlot) -> Option<ChangesetNumber> {
         self.log()?.last_change(slot)
     }
 
     /// As [`Self::last_change`], but also `None` if the slot has not changed since its log began.
-    pub fn last_logged_change(&self, slot: LocalSlot) -> Option<u64> {
+    pub fn last_logged_change(&self, slot: LocalSlot) -> Option<ChangesetNumber> {
         self.log()?.last_logged_change(slot)
     }
 
     /// Number of the last changeset that has changed or removed an existing key of a slot. A
     /// replica without it has an old value. `None` if there was none.
-    pub fn last_invalidation(&self, slot: LocalSlot) -> Option<u64> {
+    pub fn last_invalidation(&self, slot: LocalSlot) -> Option<ChangesetNumber> {
         self.log()?.last_invalidation(slot)
     }
 
     /// The sealed changesets from `number` on. `None` if some were dropped: the replica must copy
     /// its slots again.
-    pub fn changesets_from(&self, number: u64) -> Option<Vec<Arc<Changeset>>> {
+    pub fn changesets_from(&self, number: ChangesetNumber) -> Option<Vec<Arc<Changeset>>> {
         self.log()?.changesets_from(number)
     }
 
@@ -176,7 +177,7 @@ impl Shard {
     }
 
     /// Drops the changesets before a number, which all replicas have applied.
-    pub fn release_changesets(&mut self, before: u64) {
+    pub fn release_changesets(&mut self, before: ChangesetNumber) {
         let Some(db) = self.existing_db_mut(ONLY_DB) else {
             return;
         };

@@ -36,6 +36,7 @@ use larder::store::compression::DictionaryName;
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::eviction::policy::Policy;
 use larder::store::shard_set::ShardSet;
+use larder::store::transfer::changeset::ChangesetNumber;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
@@ -423,7 +424,7 @@ fn invalid_messages_are_counted_and_change_nothing() {
         ChangesetPart {
             shard: 0,
             ends_batch: true,
-            number: 1,
+            number: ChangesetNumber(1),
             changes: &change,
         }
         .encode_into(&mut foreign);

@@ -154,7 +154,7 @@ impl Seen {
             .keyspace
             .lock(shard)
             .last_change(shard_map.slot_in_shard(slot))
-            .unwrap_or(0);
+            .unwrap_or_default();
         let mut writes = vec![WritePosition {
             slot: Some(slot),
             shard: shard as u8,

@@ -9,6 +9,7 @@ use larder::peer::replication::changesets::{self, ChangesetPart};
 use larder::peer::replication::checksum::key_checksums;
 use larder::store::attributes::{AttributesBuf, CacheTag};
 use larder::store::entry::Queue;
+use larder::store::transfer::changeset::ChangesetNumber;
 use larder::store::transfer::export::SlotExport;
 use larder::store::transfer::incoming::IncomingSlots;
 use larder::store::transfer::journal::Checkpoint;
@@ -219,7 +220,7 @@ fn changesets_are_frozen() {
         ChangesetPart {
             shard: 3,
             ends_batch,
-            number: 0x0405,
+            number: ChangesetNumber(0x0405),
             changes: &changes,
         }
         .encode_into(&mut payload);
@@ -229,7 +230,7 @@ fn changesets_are_frozen() {
         let ChangesetPart {
             shard,
             ends_batch,
-            number,
+            number: ChangesetNumber(number),
             changes,
         } = changesets::parts(payload).next()??;
         let (slot, record) = changesets::changes(changes).next()??;

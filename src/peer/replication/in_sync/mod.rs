@@ -34,6 +34,7 @@ use larder_cluster::replica_placement::Partners;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::SlotTable;
 use larder_cluster::slot_table::in_sync::ReplicaChange;
+use larder_store::transfer::changeset::ChangesetNumber;
 
 /// Time between two checks while there is work, and between two proposals of this node.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -118,7 +119,7 @@ struct ReplicaCopies {
     /// The counted slots, as the commands know them.
     published: SlotSet,
     /// The changesets of [`CopyEvent::LogsMarked`], one for each shard.
-    mark: Vec<u64>,
+    mark: Vec<ChangesetNumber>,
     /// The hash slots that writes have missed since it last had no detached copy.
     missed_slots: usize,
     /// The task of a comparison runs, although that may be void by now.

@@ -14,6 +14,7 @@ use crate::replication::checksum::digest_seed;
 use crate::replication::clock_steps;
 use crate::task_yield::{LOCK_WAIT, yield_to_others};
 use larder_cluster::slot_table::SlotTable;
+use larder_store::transfer::changeset::ChangesetNumber;
 use larder_store::transfer::journal::Checkpoint;
 use larder_store::value::digest::of_bytes;
 
@@ -30,7 +31,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
     let mut activity = node.streams().subscribe_to_activity();
     // The positions in the logs after the last round, unless the table has changed since.
-    let mut positions: Option<Vec<u64>> = None;
+    let mut positions: Option<Vec<ChangesetNumber>> = None;
     let mut quiet_rounds = 0;
     loop {
         let next_round = async {
@@ -78,9 +79,9 @@ fn is_whole(node: &Node, table: &SlotTable) -> bool {
 }
 
 /// Runs one round. Returns for each shard the changeset that has its checkpoints.
-pub(crate) async fn add_checkpoints(node: &Node, trims: bool) -> Vec<u64> {
+pub(crate) async fn add_checkpoints(node: &Node, trims: bool) -> Vec<ChangesetNumber> {
     let hub = node.hub();
-    let mut positions = vec![0; hub.keyspace.shards()];
+    let mut positions = vec![ChangesetNumber::START; hub.keyspace.shards()];
     // Keys expire at different times then, so the copies are not equal until they are repaired.
     if node
         .streams()
@@ -109,7 +110,7 @@ pub(crate) async fn add_checkpoints(node: &Node, trims: bool) -> Vec<u64> {
             guard.add_checkpoints(checkpoint, trims, |slot| {
                 hub.cluster.router.serves(slot) && !hub.replication.is_detached(slot)
             });
-            positions[shard] = guard.log_position().unwrap_or(0);
+            positions[shard] = guard.log_position().unwrap_or_default();
         }
         yield_to_others().await;
     }

@@ -178,7 +178,7 @@ impl ReplicaStreams {
         for lost in lost_keys {
             if let Some(repair) = log_lost_key(&self.hub.keyspace, lost) {
                 self.with_replica(to, |_| {
-                    self.share_of(repair.shard)
+                    self.share_of(usize::from(repair.shard))
                         .change_stream(to.id, |stream| stream.note_repair(repair));
                 });
             }

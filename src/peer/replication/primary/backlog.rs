@@ -8,6 +8,7 @@ use super::share::Share;
 use crate::task_yield::LOCK_WAIT;
 use larder_store::keyspace::guard::ShardGuard;
 use larder_store::shard_set::ShardSet;
+use larder_store::transfer::changeset::ChangesetNumber;
 use larder_store::transfer::log::SealCost;
 
 /// Replicas lag once the backlog exceeds its bound divided by this, because a bulk load can fill it
@@ -20,7 +21,7 @@ const RETRY_WAIT: Duration = Duration::from_micros(20);
 #[derive(Clone, Copy, Default)]
 pub(super) struct Backlog {
     /// The earlier changesets are released.
-    first: u64,
+    first: ChangesetNumber,
     bytes: usize,
 }
 
@@ -61,8 +62,10 @@ impl Share {
             }
 
             // Another thread may have sealed changesets, and the log may have dropped its changes.
-            if guard.open_changeset() > self.first_unsealed[shard] {
-                self.first_unsealed[shard] = guard.open_changeset();
+            if let Some(open) = guard.open_changeset()
+                && open > self.first_unsealed[shard]
+            {
+                self.first_unsealed[shard] = open;
                 self.unreleased.insert(shard);
                 self.has_sealed = true;
             }
@@ -71,7 +74,7 @@ impl Share {
     }
 
     /// Records that a shard logs further slots from the changeset `first` on.
-    pub(super) fn note_logged(&mut self, shard: usize, first: u64) {
+    pub(super) fn note_logged(&mut self, shard: usize, first: ChangesetNumber) {
         // Another thread may have sealed the earlier changesets just now.
         self.first_unsealed[shard] = self.first_unsealed[shard].max(first);
         self.unreleased.insert(shard);
@@ -95,13 +98,13 @@ impl Share {
     }
 
     /// For each stream with slots in a shard, the first changeset that it may still need.
-    fn first_needed(&self, shard: usize) -> impl Iterator<Item = u64> {
+    fn first_needed(&self, shard: usize) -> impl Iterator<Item = ChangesetNumber> {
         self.streams()
             .filter_map(move |stream| stream.first_needed(shard))
     }
 
     /// Drops the changesets of a shard before this one. Returns false if the shard is locked.
-    fn release_before(&mut self, shard: usize, changeset: u64) -> bool {
+    fn release_before(&mut self, shard: usize, changeset: ChangesetNumber) -> bool {
         let Some(mut guard) = self.hub.keyspace.try_lock_for(shard, LOCK_WAIT) else {
             return false;
         };

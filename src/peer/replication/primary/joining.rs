@@ -11,6 +11,7 @@ use crate::replication::stream::Stream;
 use larder_base::invariant;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
+use larder_store::transfer::changeset::ChangesetNumber;
 
 impl ReplicaStreams {
     /// The lock that a first copy to a node holds.
@@ -39,7 +40,7 @@ impl ReplicaStreams {
         to: NodeProcess,
         slots: &SlotSet,
         shard: usize,
-        hand_to_log: impl FnOnce() -> Option<u64>,
+        hand_to_log: impl FnOnce() -> Option<ChangesetNumber>,
     ) -> bool {
         let mut state = self.state.lock();
         invariant::check(

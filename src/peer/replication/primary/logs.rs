@@ -8,6 +8,7 @@ use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 use larder_store::local_slot::LocalSlot;
 use larder_store::shard_set::ShardSet;
+use larder_store::transfer::changeset::ChangesetNumber;
 
 /// A replica whose streams continue in slots that this node has taken over.
 struct Adopter {
@@ -64,17 +65,17 @@ impl ReplicaStreams {
         self.set_logged(&mut state, logged);
     }
 
-    /// For each shard of these slots, the changeset that has all changes and reads until now; 0
-    /// for other shards.
-    pub(crate) fn log_positions(&self, slots: &SlotSet) -> Vec<u64> {
+    /// For each shard of these slots, the changeset that has all changes and reads until now;
+    /// [`ChangesetNumber::START`] for other shards.
+    pub(crate) fn log_positions(&self, slots: &SlotSet) -> Vec<ChangesetNumber> {
         let keyspace = &self.hub.keyspace;
         let shards = keyspace.shard_map().shards_of(slots.iter());
-        let mut positions = vec![0; keyspace.shards()];
+        let mut positions = vec![ChangesetNumber::START; keyspace.shards()];
         for shard in shards {
             let mut guard = keyspace.lock(shard);
             // After a hand-over, the next owner needs them for the order of eviction.
             guard.log_accesses();
-            positions[shard] = guard.log_position().unwrap_or(0);
+            positions[shard] = guard.log_position().unwrap_or_default();
         }
         positions
     }

@@ -38,6 +38,7 @@ use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
 use larder_store::compression::DictionaryName;
+use larder_store::transfer::changeset::ChangesetNumber;
 
 /// A replica that makes progress may lag by this many times the time that one without progress has.
 const LAG_PER_STALL: u32 = 4;
@@ -384,7 +385,11 @@ impl ReplicaStreams {
 
     /// Whether all replicas for which replies in these slots wait have the slots, and have applied
     /// these changesets.
-    pub(crate) fn counted_have_applied(&self, slots: &SlotSet, changesets: &[u64]) -> bool {
+    pub(crate) fn counted_have_applied(
+        &self,
+        slots: &SlotSet,
+        changesets: &[ChangesetNumber],
+    ) -> bool {
         self.state.lock().replicas.values().all(|replica| {
             let counted = replica.counted.intersection(slots);
             counted.is_empty()
@@ -393,12 +398,12 @@ impl ReplicaStreams {
     }
 
     /// Whether a replica has applied these changesets, one for each shard.
-    pub(crate) fn has_applied(&self, to: NodeProcess, changesets: &[u64]) -> bool {
+    pub(crate) fn has_applied(&self, to: NodeProcess, changesets: &[ChangesetNumber]) -> bool {
         self.with_replica(to, |replica| self.is_applied_by(replica, changesets))
             .unwrap_or(false)
     }
 
-    fn is_applied_by(&self, replica: &Replica, changesets: &[u64]) -> bool {
+    fn is_applied_by(&self, replica: &Replica, changesets: &[ChangesetNumber]) -> bool {
         self.all_streams(replica, |stream| {
             stream.is_open && stream.has_applied(0..changesets.len(), changesets)
         })

@@ -17,8 +17,9 @@ use super::Totals;
 use super::backlog::{Backlog, LeftShards};
 use crate::replication::changesets::{Acknowledgement, MessageHeader};
 use crate::replication::lag::SealHistory;
-use crate::replication::stream::{MESSAGE_BYTES, Repair, ShareTime, Stream};
+use crate::replication::stream::{MESSAGE_BYTES, ShareTime, Stream};
 use crate::rpc::message::{self, SendTime};
+use crate::rpc::numbers::ChangesetId;
 use crate::transport::noise::DisconnectReason;
 use crate::transport::peer_error::PeerError;
 use crate::transport::stream_link::StreamLink;
@@ -28,6 +29,7 @@ use larder_cluster::id::NodeId;
 use larder_hub::Hub;
 use larder_store::keyspace::Keyspace;
 use larder_store::shard_set::ShardSet;
+use larder_store::transfer::changeset::ChangesetNumber;
 use larder_store::transfer::incoming::LostKey;
 
 /// Time between two checks of a share that does not rest.
@@ -44,8 +46,9 @@ pub(crate) struct Share {
     /// Also the number of its worker.
     pub(super) number: usize,
     streams: Vec<LinkedStream>,
-    /// For each shard, the number of the first changeset that is not sealed; 0 in other shares.
-    pub(super) first_unsealed: Vec<u64>,
+    /// For each shard, the first changeset that is not sealed. It stays at
+    /// [`ChangesetNumber::START`] in other shares, so their streams find nothing to send.
+    pub(super) first_unsealed: Vec<ChangesetNumber>,
     pub(super) backlogs: Vec<Backlog>,
     /// Shards with sealed changesets that a replica may need.
     pub(super) unreleased: ShardSet,
@@ -93,7 +96,7 @@ impl Share {
             totals,
             number,
             streams: Vec::new(),
-            first_unsealed: vec![0; shards],
+            first_unsealed: vec![ChangesetNumber::START; shards],
             backlogs: vec![Backlog::default(); shards],
             unreleased: ShardSet::EMPTY,
             history: SealHistory::default(),
@@ -280,9 +283,9 @@ impl Share {
     pub(crate) fn publish_progress(&mut self) {
         let mut has_progress = false;
         for linked in &mut self.streams {
-            for (shard, changeset) in linked.stream.take_applied() {
+            for ChangesetId { shard, number } in linked.stream.take_applied() {
                 let replication = &self.hub.replication;
-                replication.record_applied(linked.to, shard, changeset);
+                replication.record_applied(linked.to, shard, number);
                 has_progress = true;
             }
         }
@@ -426,20 +429,21 @@ impl LinkedStream {
     }
 }
 
-/// Logs a key that a replica has lost as a whole. `None` if its slot does not exist.
-pub(super) fn log_lost_key(keyspace: &Keyspace, lost: &LostKey) -> Option<Repair> {
+/// Logs a key that a replica has lost as a whole, and returns the changeset that has it. `None` if
+/// its slot does not exist.
+pub(super) fn log_lost_key(keyspace: &Keyspace, lost: &LostKey) -> Option<ChangesetId> {
     let slot = Slot::new(lost.slot)?;
     let key = keyspace.map_of_slot(slot).key(&lost.name);
 
     let mut guard = keyspace.lock(key.shard);
     guard.log_key(&key);
-    let changeset = guard.log_position().unwrap_or(0);
+    let number = guard.log_position().unwrap_or_default();
     drop(guard);
 
     // The replies to earlier writes wait for it.
     keyspace.log_signals.hurry(key.shard);
-    Some(Repair {
-        shard: key.shard,
-        changeset,
+    Some(ChangesetId {
+        shard: key.shard as u8,
+        number,
     })
 }

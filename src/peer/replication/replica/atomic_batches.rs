@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 
 use crate::replication::changesets;
+use crate::rpc::numbers::ChangesetId;
 use crate::slots::claim::Claim;
 use crate::slots::copies::CopiesOf;
 use crate::slots::ownership::SlotOwnership;
@@ -26,6 +27,7 @@ use larder_hub::memory::allocator::with_reused_pages;
 use larder_hub::memory::clients::ArrivingChange;
 use larder_store::compression::Dictionary;
 use larder_store::keyspace::ExpiryPause;
+use larder_store::transfer::changeset::ChangesetNumber;
 use larder_store::transfer::incoming::{ApplyError, IncomingSlots, LostKey, RECORDS_PER_STEP};
 use larder_store::transfer::record::Record;
 
@@ -36,9 +38,8 @@ const STEP_BYTES_MIN: usize = BYTES_PER_TURN / 8;
 
 /// Changes that are applied together.
 pub(super) struct AtomicBatch {
-    /// The shard of the primary, and the number of the atomic batch's last changeset there.
-    pub shard: u8,
-    pub changeset: u64,
+    /// The changeset with which it ends.
+    pub last: ChangesetId,
     pub slots: BatchSlots,
     /// Each has whole changes only, and is freed once it is applied.
     pub chunks: VecDeque<Bytes>,
@@ -69,7 +70,7 @@ pub(super) enum QueueState {
 #[derive(Default)]
 pub(super) struct Applied {
     /// For each shard of the primary, the last applied changeset.
-    pub changesets: BTreeMap<u8, u64>,
+    pub changesets: BTreeMap<u8, ChangesetNumber>,
     /// Keys that the primary must send as a whole.
     pub lost_keys: Vec<LostKey>,
     /// The work since the other tasks of the thread have last run.
@@ -203,7 +204,9 @@ impl<'a> BatchQueue<'a> {
 
     fn pop(&mut self, applied: &mut Applied) {
         if let Some(batch) = self.batches.pop_front() {
-            applied.changesets.insert(batch.shard, batch.changeset);
+            applied
+                .changesets
+                .insert(batch.last.shard, batch.last.number);
         }
         if let Some(mut incoming) = self.incoming.take() {
             applied.lost_keys.extend(incoming.take_lost_keys());

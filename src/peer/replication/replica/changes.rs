@@ -32,6 +32,7 @@ use crate::replication::changesets::{
 };
 use crate::replication::primary_clock::PrimaryClock;
 use crate::rpc::message;
+use crate::rpc::numbers::ChangesetId;
 use crate::slots::copies::CopiesOf;
 use crate::task_yield::LOCK_WAIT;
 use crate::transport::noise::DisconnectReason;
@@ -124,9 +125,9 @@ impl IncomingStream {
     }
 
     /// For each shard of the primary, the last applied changeset.
-    pub(super) fn applied(&self) -> impl Iterator<Item = (u8, u64)> {
+    pub(super) fn applied(&self) -> impl Iterator<Item = ChangesetId> {
         let changesets = self.applied.changesets.iter();
-        changesets.map(|(shard, number)| (*shard, *number))
+        changesets.map(|(&shard, &number)| ChangesetId { shard, number })
     }
 
     /// Lost keys of which the primary may not know yet.
@@ -439,8 +440,7 @@ impl ReplicaReceiver {
                 continue;
             }
             batches.push(AtomicBatch {
-                shard,
-                changeset: number,
+                last: ChangesetId { shard, number },
                 slots: BatchSlots::of(&batch.chunks).ok_or(Some(PeerError::Undecodable))?,
                 chunks: batch.chunks,
                 memory: batch.memory,

@@ -3,10 +3,11 @@
 
 use super::{KEEPALIVE, MESSAGE_BYTES, SentMessage, ShardPosition, ShareTime, Stream};
 use crate::replication::changesets::{ChangesetPart, PART_HEAD_BYTES, put_change};
+use crate::rpc::numbers::ChangesetId;
 use crate::task_yield::LOCK_WAIT;
 use larder_store::keyspace::Keyspace;
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::changeset::ChangesetReader;
+use larder_store::transfer::changeset::{ChangesetNumber, ChangesetReader};
 
 /// Bytes and messages that may await their acknowledgement. One message may exceed the bytes.
 pub(super) const IN_FLIGHT_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -21,7 +22,7 @@ impl Stream {
     pub(crate) fn next_message(
         &mut self,
         keyspace: &Keyspace,
-        first_unsealed: &[u64],
+        first_unsealed: &[ChangesetNumber],
         shards: &mut ShardSet,
         now: ShareTime,
         payload: &mut Vec<u8>,
@@ -33,9 +34,10 @@ impl Stream {
         }
 
         // The replica applies an atomic batch with the dictionary of its last message.
+        let mut cursors = self.shards.iter().filter_map(|position| position.cursor);
         if self.dictionary != self.replica_dictionary
             && self.split_changeset.is_none()
-            && !self.shards.iter().any(|position| position.is_batch_open)
+            && !cursors.any(|cursor| cursor.is_batch_open)
         {
             self.dictionary = self.replica_dictionary;
         }
@@ -108,19 +110,19 @@ impl Stream {
         &mut self,
         keyspace: &Keyspace,
         shard: usize,
-        first_unsealed: u64,
+        first_unsealed: ChangesetNumber,
         payload: &mut Vec<u8>,
-        ends: &mut Vec<(u8, u64)>,
+        ends: &mut Vec<ChangesetId>,
     ) -> bool {
-        let ShardPosition { next, held, .. } = self.shards[shard];
+        let ShardPosition { cursor, held, .. } = self.shards[shard];
         let end = held.map_or(first_unsealed, |first| first.min(first_unsealed));
-        if next == 0 || next >= end {
+        let Some(cursor) = cursor.filter(|cursor| cursor.next < end) else {
             return true;
-        }
+        };
 
         let Some(changesets) = keyspace
             .try_lock_for(shard, LOCK_WAIT)
-            .map(|shard| shard.changesets_from(next))
+            .map(|shard| shard.changesets_from(cursor.next))
         else {
             return false;
         };
@@ -150,7 +152,7 @@ impl Stream {
         shard: usize,
         mut reader: ChangesetReader,
         payload: &mut Vec<u8>,
-        ends: &mut Vec<(u8, u64)>,
+        ends: &mut Vec<ChangesetId>,
     ) {
         debug_assert!(
             self.split_changeset.is_none(),
@@ -173,13 +175,13 @@ impl Stream {
         let number = reader.changeset().number;
         let ends_batch = is_complete && reader.changeset().ends_batch;
         self.split_changeset = (!is_complete).then_some((shard, reader));
-        let position = &mut self.shards[shard];
-        position.next = number + 1;
+        let cursor = self.shards[shard].cursor.get_or_insert_default();
+        cursor.next = number.next();
 
         // The end of an atomic batch is sent even without changes, or the replica would never apply
         // the parts that it has.
-        if payload.len() > start || ends_batch && position.is_batch_open {
-            position.is_batch_open = !ends_batch;
+        if payload.len() > start || ends_batch && cursor.is_batch_open {
+            cursor.is_batch_open = !ends_batch;
             let head = ChangesetPart {
                 shard: shard as u8,
                 ends_batch,
@@ -195,7 +197,10 @@ impl Stream {
         // The replica applies whole atomic batches only, so a changeset within one does not count
         // as applied.
         if ends_batch {
-            ends.push((shard as u8, number));
+            ends.push(ChangesetId {
+                shard: shard as u8,
+                number,
+            });
         }
     }
 
@@ -222,14 +227,16 @@ impl Stream {
         );
     }
 
-    fn count_applied(&mut self, changesets: &[(u8, u64)]) {
-        for &(shard, number) in changesets {
-            let position = &mut self.shards[usize::from(shard)];
+    fn count_applied(&mut self, changesets: &[ChangesetId]) {
+        for &ChangesetId { shard, number } in changesets {
+            let cursor = &mut self.shards[usize::from(shard)].cursor;
             debug_assert!(
-                number < position.next,
+                cursor.is_some_and(|cursor| number < cursor.next),
                 "only a changeset that was sent is acknowledged"
             );
-            position.applied = position.applied.max(number);
+            if let Some(cursor) = cursor {
+                cursor.applied = cursor.applied.max(number);
+            }
             self.report_applied(usize::from(shard));
         }
     }

@@ -18,12 +18,13 @@ use std::ops::Add;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::rpc::numbers::ChangesetId;
 use larder_base::clock::RunTime;
 use larder_cluster::slot_set::SlotSet;
 use larder_store::compression::DictionaryName;
 use larder_store::key::ShardMap;
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::changeset::ChangesetReader;
+use larder_store::transfer::changeset::{ChangesetNumber, ChangesetReader};
 
 /// A message ends with the record that brings it to this length. Its buffers are short, so that the
 /// allocator uses their pages again.
@@ -80,13 +81,6 @@ impl StreamSlots {
     }
 }
 
-/// A changeset with a key that the replica has lost.
-#[derive(Clone, Copy)]
-pub(crate) struct Repair {
-    pub(crate) shard: usize,
-    pub(crate) changeset: u64,
-}
-
 /// A stream, and the state that continues from one attachment to the next.
 #[derive(Debug, Default)]
 pub(crate) struct Stream {
@@ -117,7 +111,7 @@ pub(crate) struct Stream {
     /// Last time at which the replica had everything or made progress.
     pub(crate) progress_at: ShareTime,
     /// Changesets that the replica has not applied, one for each shard.
-    checkpoint: Vec<u64>,
+    checkpoint: Vec<ChangesetNumber>,
     /// A time at which these were sealed already.
     checkpoint_at: ShareTime,
     /// Whether the replica has acknowledged all that this node has been able to send.
@@ -129,31 +123,48 @@ pub(crate) struct Stream {
     /// Time at which the replica last acknowledged a message.
     acknowledged_at: ShareTime,
     /// Changesets that the replica has applied since the last call of [`Stream::take_applied`].
-    applied: Vec<(u8, u64)>,
+    applied: Vec<ChangesetId>,
 }
 
 /// Progress in the log of one shard.
 #[derive(Clone, Copy, Debug, Default)]
 struct ShardPosition {
-    /// The next changeset to send; 0 if the stream has no slot of the shard.
-    next: u64,
-    /// The last changeset that the replica has applied.
-    applied: u64,
+    /// `None` if the stream has no slot of the shard.
+    cursor: Option<Cursor>,
     /// Changeset with keys that the replica has lost. Earlier changesets do not count as applied.
-    repaired_by: u64,
+    repaired_by: ChangesetNumber,
     /// First changeset behind a copy that is being completed. It waits until the slots have joined.
-    held: Option<u64>,
+    held: Option<ChangesetNumber>,
+}
+
+/// How far the changesets of a shard are sent and applied.
+#[derive(Clone, Copy, Debug, Default)]
+struct Cursor {
+    /// The next changeset to send.
+    next: ChangesetNumber,
+    /// The last changeset that the replica has applied.
+    applied: ChangesetNumber,
     /// The replica has the beginning of an atomic batch.
     is_batch_open: bool,
+}
+
+impl Cursor {
+    /// For a replica that has applied all changesets before `next`, and has no part of a later one.
+    fn at(next: ChangesetNumber) -> Self {
+        Self {
+            next,
+            applied: next.previous(),
+            is_batch_open: false,
+        }
+    }
 }
 
 #[derive(Debug)]
 struct SentMessage {
     sent_at: ShareTime,
     bytes: usize,
-    /// Pairs of a shard and a changeset number. The replica has applied these once it acknowledges
-    /// this message.
-    changesets: Vec<(u8, u64)>,
+    /// The replica has applied these once it acknowledges this message.
+    changesets: Vec<ChangesetId>,
 }
 
 impl Stream {
@@ -180,24 +191,21 @@ impl Stream {
     }
 
     /// Opens the stream for an attachment. The replica has applied these changesets.
-    pub(crate) fn open(&mut self, attachment: u64, changesets: &[(u8, u64)]) {
+    pub(crate) fn open(&mut self, attachment: u64, changesets: &[ChangesetId]) {
         self.close();
-        for &(shard, applied) in changesets {
-            if let Some(position) = self
-                .shards
-                .get_mut(usize::from(shard))
-                .filter(|known| known.next != 0)
+        for &ChangesetId { shard, number } in changesets {
+            if let Some(position) = self.shards.get_mut(usize::from(shard))
+                && let Some(cursor) = &mut position.cursor
             {
                 // The replica may have applied changesets whose response was lost, and must not get
                 // them twice. It does not know of changesets without changes for it, so its number
                 // may also be lower. It cannot have a changeset that was not sent.
-                position.applied = position.applied.max(applied.min(position.next - 1));
+                cursor.applied = cursor.applied.max(number.min(cursor.next.previous()));
             }
         }
-        for position in self.shards.iter_mut().filter(|known| known.next != 0) {
-            position.next = position.applied + 1;
+        for position in &mut self.shards {
             // The replica drops its incomplete atomic batches when a stream opens.
-            position.is_batch_open = false;
+            position.cursor = position.cursor.map(|old| Cursor::at(old.applied.next()));
         }
         self.report_all();
 
@@ -213,15 +221,8 @@ impl Stream {
         // The log of a shard without slots may end.
         for (shard, position) in self.shards.iter_mut().enumerate() {
             if !slots.used.contains(shard) {
-                // These two may belong to a first copy whose slots have not joined yet.
-                let ShardPosition {
-                    held, repaired_by, ..
-                } = *position;
-                *position = ShardPosition {
-                    held,
-                    repaired_by,
-                    ..ShardPosition::default()
-                };
+                // The other fields may belong to a first copy whose slots have not joined yet.
+                position.cursor = None;
             }
         }
 
@@ -231,8 +232,11 @@ impl Stream {
 
     /// Holds the changesets of a shard from `first` on, until [`Stream::join`] or
     /// [`Stream::release`].
-    pub(crate) fn hold(&mut self, shard: usize, first: u64) {
-        debug_assert!(first > 0, "changesets are numbered from 1");
+    pub(crate) fn hold(&mut self, shard: usize, first: ChangesetNumber) {
+        debug_assert!(
+            first > ChangesetNumber::START,
+            "changesets are numbered from 1"
+        );
         self.shards[shard].held = Some(first);
     }
 
@@ -250,19 +254,16 @@ impl Stream {
     /// its changes twice.
     pub(crate) fn can_join(&self) -> bool {
         self.shards.iter().all(|position| {
-            let is_complete = |first| position.next == 0 || position.applied + 1 >= first;
-            position.held.is_none_or(is_complete)
+            let both = position.cursor.zip(position.held);
+            both.is_none_or(|(cursor, first)| cursor.applied.next() >= first)
         })
     }
 
     /// Continues with `slots`. The replica has a copy of the new ones up to the held changesets.
     pub(crate) fn join(&mut self, slots: StreamSlots) {
         for position in &mut self.shards {
-            if let Some(first) = position.held.take()
-                && position.next == 0
-            {
-                position.next = first;
-                position.applied = first - 1;
+            if let Some(first) = position.held.take() {
+                position.cursor.get_or_insert(Cursor::at(first));
             }
         }
         self.set_slots(slots);
@@ -270,25 +271,24 @@ impl Stream {
 
     /// Prepares for slots that this node has taken over with the same keys as the replica. Their
     /// changes in this shard begin with the changeset `first`.
-    pub(crate) fn adopt(&mut self, shard: usize, first: u64) {
+    pub(crate) fn adopt(&mut self, shard: usize, first: ChangesetNumber) {
         let position = &mut self.shards[shard];
-        if position.next == 0 {
-            // A first copy in this shard may need the log from an earlier changeset on.
-            position.next = position.held.unwrap_or(first).min(first);
-            position.applied = position.next - 1;
-        }
+        // A first copy in this shard may need the log from an earlier changeset on.
+        let next = position.held.unwrap_or(first).min(first);
+        position.cursor.get_or_insert(Cursor::at(next));
     }
 
     /// Time since some changeset was sealed that the replica has not applied. It is as exact as the
     /// calls are frequent.
-    pub(crate) fn measure_lag(&mut self, first_unsealed: &[u64], now: ShareTime) -> Duration {
+    pub(crate) fn measure_lag(
+        &mut self,
+        first_unsealed: &[ChangesetNumber],
+        now: ShareTime,
+    ) -> Duration {
         // The checkpoint moves only when the replica has reached it. So a replica that makes steady
         // progress, but less than the primary, shows a growing lag.
         if self.has_applied(0..self.shards.len(), &self.checkpoint) {
-            self.checkpoint = first_unsealed
-                .iter()
-                .map(|end| end.saturating_sub(1))
-                .collect();
+            self.checkpoint = first_unsealed.iter().map(|end| end.previous()).collect();
             self.checkpoint_at = now;
         }
         now.since(self.checkpoint_at)
@@ -298,7 +298,7 @@ impl Stream {
     /// that was sent, because the rest has then waited for a busy worker of this node.
     pub(crate) fn measure_lag_of_replica(
         &mut self,
-        first_unsealed: &[u64],
+        first_unsealed: &[ChangesetNumber],
         now: ShareTime,
     ) -> Duration {
         self.measure_lag(first_unsealed, now)
@@ -311,15 +311,15 @@ impl Stream {
     }
 
     /// Records that a changeset repairs a key that the replica has lost.
-    pub(crate) fn note_repair(&mut self, repair: Repair) {
-        let position = &mut self.shards[repair.shard];
-        position.repaired_by = position.repaired_by.max(repair.changeset);
+    pub(crate) fn note_repair(&mut self, repair: ChangesetId) {
+        let position = &mut self.shards[usize::from(repair.shard)];
+        position.repaired_by = position.repaired_by.max(repair.number);
     }
 
     /// The first changeset that the replica may still need from the log of a shard.
-    pub(crate) fn first_needed(&self, shard: usize) -> Option<u64> {
+    pub(crate) fn first_needed(&self, shard: usize) -> Option<ChangesetNumber> {
         let position = self.shards[shard];
-        let next = (position.next != 0).then_some(position.applied + 1);
+        let next = position.cursor.map(|cursor| cursor.applied.next());
         next.into_iter().chain(position.held).min()
     }
 
@@ -327,12 +327,12 @@ impl Stream {
     pub(crate) fn has_applied(
         &self,
         shards: impl IntoIterator<Item = usize>,
-        changesets: &[u64],
+        changesets: &[ChangesetNumber],
     ) -> bool {
         shards.into_iter().all(|shard| {
             let position = &self.shards[shard];
-            let is_applied = |wanted: &u64| position.applied >= position.repaired_by.max(*wanted);
-            position.next == 0 || changesets.get(shard).is_none_or(is_applied)
+            let both = position.cursor.zip(changesets.get(shard));
+            both.is_none_or(|(cursor, wanted)| cursor.applied >= position.repaired_by.max(*wanted))
         })
     }
 
@@ -368,25 +368,27 @@ impl Stream {
 
     /// Reports the last applied changeset of a shard, unless the replica lacks keys there.
     fn report_applied(&mut self, shard: usize) {
-        let ShardPosition {
-            next,
-            applied,
-            repaired_by,
-            ..
-        } = self.shards[shard];
-        // A report releases replies in all slots of the shard. It must wait while the replica could
-        // take one of them over without a key, or with an old copy.
+        let position = &self.shards[shard];
+        let Some(Cursor { next, applied, .. }) = position.cursor else {
+            return;
+        };
         debug_assert!(
-            next == 0 || applied < next,
+            applied < next,
             "a changeset is applied only after it was sent"
         );
-        if next != 0 && applied >= repaired_by && !self.slots.lacking.contains(shard) {
-            self.applied.push((shard as u8, applied));
+
+        // A report releases replies in all slots of the shard. It must wait while the replica could
+        // take one of them over without a key, or with an old copy.
+        if applied >= position.repaired_by && !self.slots.lacking.contains(shard) {
+            self.applied.push(ChangesetId {
+                shard: shard as u8,
+                number: applied,
+            });
         }
     }
 
-    /// The changesets that the replica has applied since the last call: shards and numbers.
-    pub(crate) fn take_applied(&mut self) -> impl Iterator<Item = (u8, u64)> {
+    /// The changesets that the replica has applied since the last call.
+    pub(crate) fn take_applied(&mut self) -> impl Iterator<Item = ChangesetId> {
         self.applied.drain(..)
     }
 }

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::messages::IN_FLIGHT_BYTES_MAX;
-use super::{
-    ACKNOWLEDGEMENT_TIMEOUT, KEEPALIVE, MESSAGE_BYTES, Repair, ShareTime, Stream, StreamSlots,
-};
+use super::{ACKNOWLEDGEMENT_TIMEOUT, KEEPALIVE, MESSAGE_BYTES, ShareTime, Stream, StreamSlots};
 use crate::replication::changesets::{changes, parts};
+use crate::rpc::numbers::ChangesetId;
 use larder_base::slot::{Slot, slot_of};
 use larder_cluster::slot_set::SlotSet;
 use larder_store::compression::{Mode, STRING_BYTES_MAX};
@@ -16,6 +15,7 @@ use larder_store::eviction::policy::Policy;
 use larder_store::key::ShardMap;
 use larder_store::keyspace::Keyspace;
 use larder_store::shard_set::ShardSet;
+use larder_store::transfer::changeset::ChangesetNumber;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -31,7 +31,7 @@ struct Scene {
     /// Changes that the replica has received, by slot.
     received: BTreeMap<Slot, usize>,
     /// The last atomic batch that the replica has applied.
-    applied: Option<u64>,
+    applied: Option<ChangesetNumber>,
 }
 
 fn stream_slots(keyspace: &Keyspace, copies: &[Slot], counted: &[Slot]) -> StreamSlots {
@@ -63,7 +63,7 @@ impl Scene {
     }
 
     /// Writes a key and seals the changeset. Returns its number.
-    fn write(&mut self, key: &str, length: usize) -> u64 {
+    fn write(&mut self, key: &str, length: usize) -> ChangesetNumber {
         self.set(key, length);
         self.keyspace.lock(0).seal().expect("a change").number
     }
@@ -82,8 +82,8 @@ impl Scene {
             .expect("room");
     }
 
-    fn sealed(&self) -> u64 {
-        self.keyspace.lock(0).log_position().expect("a log") + 1
+    fn sealed(&self) -> ChangesetNumber {
+        self.keyspace.lock(0).log_position().expect("a log").next()
     }
 
     /// Sends the next message. The replica receives it, unless it is lost. Returns the length of
@@ -115,13 +115,13 @@ impl Scene {
     }
 
     /// The replica acknowledges all messages. Returns the last changeset that counts as applied.
-    fn acknowledge(&mut self) -> Option<u64> {
+    fn acknowledge(&mut self) -> Option<ChangesetNumber> {
         self.stream.record_applied(self.messages, self.now);
-        self.stream.take_applied().last().map(|(_, number)| number)
+        self.stream.take_applied().last().map(|last| last.number)
     }
 
     fn reopen(&mut self) {
-        let changesets = self.applied.map(|number| (0, number));
+        let changesets = self.applied.map(|number| ChangesetId { shard: 0, number });
         self.stream
             .open(self.stream.attachment + 1, changesets.as_slice());
         self.messages = 0;
@@ -175,7 +175,7 @@ fn lost_messages_are_sent_again() {
 fn changesets_of_a_joining_slot_are_held() {
     let mut scene = Scene::new();
     let before = scene.write("a", 1);
-    scene.stream.hold(0, before + 1);
+    scene.stream.hold(0, before.next());
     scene.write("b", 1);
     assert!(
         !scene.stream.can_join(),
@@ -198,9 +198,9 @@ fn a_repaired_key_delays_the_acknowledgement() {
     let mut scene = Scene::new();
     let first = scene.write("a", 1);
     assert!(scene.send(false).is_some());
-    scene.stream.note_repair(Repair {
+    scene.stream.note_repair(ChangesetId {
         shard: 0,
-        changeset: first + 1,
+        number: first.next(),
     });
     assert_eq!(scene.acknowledge(), None);
     assert!(!scene.stream.has_applied([0], &[first]));
@@ -250,7 +250,7 @@ fn long_changesets_are_split_and_wait_for_acknowledgements() {
 
 /// Sends the rest of an atomic batch, whose messages must have no dictionary. The next message
 /// must have the stored bytes of the replica's dictionary.
-fn expect_dictionary_after(scene: &mut Scene, changeset: u64) {
+fn expect_dictionary_after(scene: &mut Scene, changeset: ChangesetNumber) {
     assert_ne!(scene.applied, Some(changeset));
     while scene.applied != Some(changeset) {
         scene.acknowledge();
@@ -356,7 +356,7 @@ fn a_replica_is_awaited_only_for_what_was_sent_to_it() {
     let mut scene = Scene::new();
     let changeset = scene.write("a", 1);
     let command = scene.keyspace.lock(0);
-    let sealed = [changeset + 1];
+    let sealed = [changeset.next()];
     let stream = &mut scene.stream;
     let shards = &mut ShardSet::of(0);
     assert!(!stream.next_message(&scene.keyspace, &sealed, shards, scene.now, &mut Vec::new()));
@@ -375,7 +375,7 @@ fn a_replica_is_awaited_only_for_what_was_sent_to_it() {
 fn a_replica_that_is_too_far_behind_loses_its_slots() {
     let mut scene = Scene::new();
     let changeset = scene.write("a", 1);
-    scene.keyspace.lock(0).release_changesets(changeset + 1);
+    scene.keyspace.lock(0).release_changesets(changeset.next());
     assert_eq!(scene.send(false), None);
     assert!(scene.stream.lost_shard == Some(0) && !scene.stream.is_open);
     scene.stream.set_slots(StreamSlots::default());

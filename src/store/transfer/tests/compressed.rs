@@ -394,7 +394,7 @@ fn an_atomic_batch_is_bounded_by_its_plain_bytes() {
     }
 
     let mut shard = source.keyspace.lock(0);
-    let first = shard.open_changeset();
+    let first = shard.open_changeset().expect("a log");
     while shard.seal().is_some() {}
     assert!(shard.changesets_from(first).is_none(), "the log is dropped");
 }

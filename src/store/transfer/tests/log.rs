@@ -20,7 +20,7 @@ use crate::local_slot::LocalSlot;
 use crate::memory::defrag::Defragmenter;
 use crate::shard_set::ShardSet;
 use crate::tests::{each_seed, half_or_all, is_compressed_seed, stir_compression};
-use crate::transfer::changeset::{Changeset, ChangesetReader};
+use crate::transfer::changeset::{Changeset, ChangesetNumber, ChangesetReader};
 use crate::transfer::export::SlotExport;
 use crate::transfer::incoming::IncomingSlots;
 use crate::transfer::log::{ATOMIC_BATCH_BYTES_MAX, SealCost};
@@ -43,7 +43,7 @@ use larder_base::slot::{Slot, slot_of};
 struct Replica {
     keyspace: Arc<Keyspace>,
     incoming: IncomingSlots,
-    next_changesets: Vec<Option<u64>>,
+    next_changesets: Vec<Option<ChangesetNumber>>,
     /// Number of the records of the log that have arrived with stored bytes.
     stored_records: usize,
 }
@@ -109,7 +109,7 @@ impl Replica {
                 self.stored_records += stored_records(&records);
                 let next = changesets
                     .last()
-                    .map_or(number, |changeset| changeset.number + 1);
+                    .map_or(number, |changeset| changeset.number.next());
                 self.next_changesets[shard] = Some(next);
                 primary.lock(shard).release_changesets(next);
                 if changesets
@@ -542,7 +542,7 @@ fn a_long_atomic_batch_is_sealed_in_steps() {
     let first = primary.lock(0).log_slots(&[local_slot(&primary, slot)]);
     assert_eq!(
         primary.lock(0).log_position(),
-        Some(first - 1),
+        Some(first.previous()),
         "nothing to wait for"
     );
     let write = |number: u32| {
@@ -910,7 +910,7 @@ fn a_log_beyond_its_bounds_is_dropped() {
     );
     primary.lock(0).unlog_slots(&[number]);
     assert!(
-        primary.lock(0).log_slots(&[number]) > first + 1,
+        primary.lock(0).log_slots(&[number]) > first.next(),
         "no number is used twice"
     );
     primary.lock(0).unlog_slots(&[number]);
