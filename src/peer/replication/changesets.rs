@@ -18,6 +18,7 @@ use std::iter::from_fn;
 use serde::{Deserialize, Serialize};
 
 use crate::rpc::message::{self, SendTime};
+use crate::rpc::numbers::{AttachmentNumber, MessageNumber};
 use larder_base::slot::Slot;
 use larder_store::compression::DictionaryName;
 use larder_store::transfer::changeset::ChangesetNumber;
@@ -34,10 +35,9 @@ pub(crate) const MISSING_MAX_BYTES: usize = 48 * 1024;
 /// The first part of a primary's message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageHeader {
-    /// Number of the attachment that has opened the stream.
-    pub attachment: u64,
-    /// Number of the message within the stream, from 0.
-    pub sequence: u64,
+    /// The attachment that has opened the stream.
+    pub attachment: AttachmentNumber,
+    pub sequence: MessageNumber,
     pub sent: SendTime,
     /// Number of lost keys of which the primary has learned in this stream.
     pub known_missing: u64,
@@ -49,9 +49,11 @@ pub struct MessageHeader {
 /// A replica's response to all messages of a stream until now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acknowledgement {
-    pub attachment: u64,
-    /// Number of messages that the replica has applied, or will apply before it serves their slots.
-    pub messages: u64,
+    /// The attachment that has opened the stream; 0 before the first.
+    pub attachment: AttachmentNumber,
+    /// The replica has applied the messages before this one, or will do so before it serves their
+    /// slots.
+    pub messages: MessageNumber,
     /// Keys that the replica has lost, and needs as a whole. They are repeated until the primary
     /// knows them.
     pub missing: Vec<LostKey>,

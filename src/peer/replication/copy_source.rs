@@ -25,6 +25,7 @@ use crate::replication::handover::PAUSE_MAX;
 use crate::replication::journals::differences::Differences;
 use crate::rpc::client::{RpcError, RpcReply};
 use crate::rpc::message::{CopyRequest, RpcRequest, RpcResponse, SendTime};
+use crate::rpc::numbers::{CopyNumber, MessageNumber};
 use crate::slots::pause::Pause;
 use crate::task_yield::{wait_for_shards, yield_to_others};
 use crate::transport::threads::task_result;
@@ -92,7 +93,7 @@ pub(crate) struct FirstCopy<'a> {
     shards: ShardSet,
     /// The slot table at the begin.
     table: Arc<SlotTable>,
-    number: u64,
+    number: CopyNumber,
     export: SlotExport,
     send_buffer: SendBuffer,
     buffer: Vec<u8>,
@@ -392,7 +393,7 @@ impl<'a> FirstCopy<'a> {
 
             let request = RpcRequest::CopyRecords {
                 copy: self.number,
-                sequence: self.sent_messages,
+                sequence: MessageNumber(self.sent_messages),
                 sent: SendTime::now(self.node.clock()),
             };
             self.record_sent();
@@ -493,7 +494,7 @@ impl<'a> FirstCopy<'a> {
         let attachment = streams.attachment(self.to);
         let request = RpcRequest::CompleteCopy {
             copy: self.number,
-            messages: self.sent_messages,
+            messages: MessageNumber(self.sent_messages),
         };
         match self.call(&request, &[]).await? {
             RpcResponse::CopyCompleted { missing } => streams.repair(self.to, &missing),

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use crate::replication::error::RequestRefused;
 use crate::replication::primary_clock::PrimaryClock;
 use crate::rpc::message::{CopyRequest, SendTime};
+use crate::rpc::numbers::MessageNumber;
 use crate::slots::copies::CopiesOf;
 use crate::slots::ownership::SlotOwnership;
 use crate::task_yield::{wait_for_shards, yield_to_others};
@@ -34,8 +35,8 @@ pub struct IncomingCopy {
     shards: ShardSet,
     incoming: IncomingSlots,
     clock: PrimaryClock,
-    /// Number of received messages.
-    messages: u64,
+    /// The message that must come next.
+    next_sequence: MessageNumber,
     /// The node's copies at the last check.
     copies: CopiesOf,
 }
@@ -64,7 +65,7 @@ impl IncomingCopy {
             slots,
             incoming,
             clock: PrimaryClock::default(),
-            messages: 0,
+            next_sequence: MessageNumber(0),
             copies: CopiesOf::default(),
         })
     }
@@ -77,11 +78,11 @@ impl IncomingCopy {
     /// Applies the next message.
     pub async fn apply(
         &mut self,
-        sequence: u64,
+        sequence: MessageNumber,
         sent: SendTime,
         records: &[u8],
     ) -> Result<(), RequestRefused> {
-        if sequence != self.messages {
+        if sequence != self.next_sequence {
             return Err("records of the copy are missing".into());
         }
 
@@ -126,15 +127,15 @@ impl IncomingCopy {
             yield_to_others().await;
         }
 
-        self.messages += 1;
+        self.next_sequence = sequence.next();
         Ok(())
     }
 
-    /// Ends the copy after this number of messages. Returns the keys that the primary must send
-    /// again.
-    pub fn complete(mut self, messages: u64) -> Result<Vec<LostKey>, RequestRefused> {
+    /// Ends the copy, whose messages are those before `end`. Returns the keys that the primary must
+    /// send again.
+    pub fn complete(mut self, end: MessageNumber) -> Result<Vec<LostKey>, RequestRefused> {
         self.check_current()?;
-        if messages != self.messages {
+        if end != self.next_sequence {
             return Err("records of the copy are missing".into());
         }
         self.ownership.complete_copies(&self.slots);

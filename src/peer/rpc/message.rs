@@ -8,7 +8,7 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::rpc::numbers::ChangesetId;
+use crate::rpc::numbers::{AttachmentNumber, ChangesetId, CopyNumber, MessageNumber};
 use larder_base::clock::Clock;
 use larder_cluster::absences::SnapshotProgress;
 use larder_cluster::bootstrap;
@@ -83,8 +83,7 @@ pub struct PathReport {
 /// Start of a first copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyRequest {
-    /// Number of the copy; higher for each later one of the same process.
-    pub copy: u64,
+    pub copy: CopyNumber,
     /// Ascending ranges: hash slots, or the slot of one database.
     pub slots: Vec<(u16, u16)>,
     /// Expected memory of the keys; 0 if the replica only lacks some changes.
@@ -121,8 +120,7 @@ pub enum RpcRequest {
     },
     /// Opens the streams of changes from a primary to a replica, and ends the earlier ones.
     Attach {
-        /// Number of the attachment; higher for each later one of the same process.
-        attachment: u64,
+        attachment: AttachmentNumber,
         /// Number of streams, one from each sender. It is the same in all requests of a process.
         streams: u8,
         /// Slots of the streams, as ascending ranges. The replica drops its copies of the primary's
@@ -133,7 +131,7 @@ pub enum RpcRequest {
         /// not in sync.
         kept: Vec<(u16, u16)>,
         /// Number of the first copy in progress, which the replica keeps; 0 for none.
-        copy: u64,
+        copy: CopyNumber,
         /// Version of the sender's slot table. The replica needs this one or a later one: it may
         /// own some of the slots by now, with the keys of its copies.
         table: TableVersion,
@@ -152,16 +150,15 @@ pub enum RpcRequest {
     Checksums { slots: Vec<(u16, u16)>, seed: u64 },
     /// Records of a first copy, in the payload.
     CopyRecords {
-        copy: u64,
-        /// Number of the message within the copy, from 0.
-        sequence: u64,
+        copy: CopyNumber,
+        sequence: MessageNumber,
         sent: SendTime,
     },
     /// End of the records of a first copy.
     CompleteCopy {
-        copy: u64,
-        /// Number of messages with records.
-        messages: u64,
+        copy: CopyNumber,
+        /// The number after that of the last message with records.
+        messages: MessageNumber,
     },
     /// A change from a node that cannot reach the leader. The receiver proposes it there (R11).
     RelayProposal(TableChange),
@@ -324,29 +321,17 @@ pub fn decode<T: DeserializeOwned>(message: &[u8]) -> Option<(T, &[u8])> {
 
 #[cfg(test)]
 mod tests {
-    use super::{RpcRequest, RpcResponse, SendTime, decode, encode};
+    use super::{CopyNumber, MessageNumber, RpcRequest, RpcResponse, SendTime, decode, encode};
 
     #[test]
     fn messages_survive_a_round_trip() {
-        let message = encode(
-            &RpcRequest::CopyRecords {
-                copy: 7,
-                sequence: 9,
-                sent: SendTime::default(),
-            },
-            b"tail",
-        );
-        assert_eq!(
-            decode::<RpcRequest>(&message),
-            Some((
-                RpcRequest::CopyRecords {
-                    copy: 7,
-                    sequence: 9,
-                    sent: SendTime::default()
-                },
-                &b"tail"[..]
-            ))
-        );
+        let request = RpcRequest::CopyRecords {
+            copy: CopyNumber(7),
+            sequence: MessageNumber(9),
+            sent: SendTime::default(),
+        };
+        let message = encode(&request, b"tail");
+        assert_eq!(decode(&message), Some((request, &b"tail"[..])));
         for length in 0..message.len() - b"tail".len() {
             assert_eq!(
                 decode::<RpcRequest>(&message[..length]),

@@ -2,7 +2,31 @@
 
 use serde::{Deserialize, Serialize};
 
+use larder_store::number_type;
 use larder_store::transfer::changeset::ChangesetNumber;
+
+number_type! {
+    /// Names an attachment, from 1. Each later one of the same process has a higher number.
+    AttachmentNumber
+}
+
+number_type! {
+    /// Names a first copy, from 1. Each later one of the same process has a higher number.
+    CopyNumber
+}
+
+number_type! {
+    /// The place of a message within its stream or first copy, from 0.
+    MessageNumber
+}
+
+impl CopyNumber {
+    /// Whether the copy began after an attachment was requested. A process takes both kinds of
+    /// number from one counter.
+    pub(crate) fn began_after(self, attachment: AttachmentNumber) -> bool {
+        self.0 > attachment.0
+    }
+}
 
 /// A changeset of a primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

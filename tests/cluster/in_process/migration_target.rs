@@ -17,6 +17,7 @@ use larder::config::store::ConfigStore;
 use larder::hub::Hub;
 use larder::peer::replication::incoming_copy::IncomingCopy;
 use larder::peer::rpc::message::{CopyRequest, SendTime};
+use larder::peer::rpc::numbers::MessageNumber;
 use larder::peer::slots::ownership::SlotOwnership;
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::transfer::export::SlotExport;
@@ -104,8 +105,9 @@ pub fn copy_slot(
     slot: Slot,
 ) {
     let (mut copy, records) = begin_copy(id, source, target, ownership, slot);
-    finish(copy.apply(0, SendTime::now(&source.clock), &records)).expect("valid records");
-    assert_eq!(copy.complete(1), Ok(Vec::new()));
+    finish(copy.apply(MessageNumber(0), SendTime::now(&source.clock), &records))
+        .expect("valid records");
+    assert_eq!(copy.complete(MessageNumber(1)), Ok(Vec::new()));
 }
 
 /// Runs a future to its end. It needs a timer, because it sleeps while another thread holds a
@@ -139,7 +141,7 @@ fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
     commit(&mut table, &TableChange::Join(me.clone()));
     ownership.install(Arc::new(table.clone()));
     let (mut copy, records) = begin_copy(source.id, &source_with_keys(), &hub, &ownership, slot);
-    let mut taking = pin!(copy.apply(0, SendTime::now(&hub.clock), &records));
+    let mut taking = pin!(copy.apply(MessageNumber(0), SendTime::now(&hub.clock), &records));
     let begun = taking
         .as_mut()
         .poll(&mut Context::from_waker(Waker::noop()));

@@ -24,6 +24,7 @@ use larder::peer::replication::changesets::{
 use larder::peer::replication::replica::ReplicaReceiver;
 use larder::peer::replication::stream::MESSAGE_BYTES;
 use larder::peer::rpc::message::{self, RpcRequest, RpcResponse, SendTime};
+use larder::peer::rpc::numbers::{AttachmentNumber, CopyNumber, MessageNumber};
 use larder::peer::slots::claim::Claim;
 use larder::peer::slots::copies::CopiesOf;
 use larder::peer::slots::ownership::SlotOwnership;
@@ -187,9 +188,9 @@ impl Pair {
     }
 
     /// Attaches the second node in the place of the first one, and returns the number of that.
-    async fn attach(&self) -> u64 {
+    async fn attach(&self) -> AttachmentNumber {
         let [primary, replica] = &self.nodes;
-        let attachment = primary.streams().next_number();
+        let attachment = AttachmentNumber(primary.streams().next_number());
         let slots = vec![(0, 16_383)];
         let table = primary.ownership().table().full_version();
         let request = RpcRequest::Attach {
@@ -197,7 +198,7 @@ impl Pair {
             streams: 2,
             slots,
             kept: Vec::new(),
-            copy: 0,
+            copy: CopyNumber(0),
             table,
         };
         let from = primary.process();
@@ -212,7 +213,7 @@ impl Pair {
     /// Gives the second node a message in the name of the first one.
     async fn send(
         &self,
-        attachment: u64,
+        attachment: AttachmentNumber,
         sequence: u64,
         dictionary: Option<DictionaryName>,
         payload: &[u8],
@@ -220,7 +221,7 @@ impl Pair {
         let [primary, replica] = &self.nodes;
         let header = MessageHeader {
             attachment,
-            sequence,
+            sequence: MessageNumber(sequence),
             sent: SendTime::now(&replica.hub().clock),
             known_missing: 0,
             dictionary,
@@ -392,11 +393,11 @@ fn a_replica_drops_no_copies_before_it_has_the_slot_table() {
         };
         let none = Vec::new();
         let request = RpcRequest::Attach {
-            attachment: primary.streams().next_number(),
+            attachment: AttachmentNumber(primary.streams().next_number()),
             streams: 2,
             slots: none.clone(),
             kept: none,
-            copy: 0,
+            copy: CopyNumber(0),
             table,
         };
         let from = primary.process();
@@ -448,8 +449,10 @@ fn invalid_messages_are_counted_and_change_nothing() {
         }
 
         let attachment = pair.attach().await;
-        let outdated = pair.send(attachment - 1, 0, None, &[]).await;
-        assert_eq!(outdated.messages, 0, "the message is ignored");
+        let outdated = pair
+            .send(AttachmentNumber(attachment.0 - 1), 0, None, &[])
+            .await;
+        assert_eq!(outdated.messages.0, 0, "the message is ignored");
         let [primary, replica] = &pair.nodes;
         let unknown = replica.receiver().receive(primary.process(), 2, Vec::new());
         assert_eq!(unknown.await, Err(PeerError::OldStream));
@@ -627,11 +630,11 @@ fn the_copies_of_a_restarted_primary_outlive_its_earlier_stream() {
             ReplicaReceiver::new(Arc::clone(&copied.replica.hub), Arc::clone(&ownership), rpc);
         let table = copied.table.full_version();
         let attach = RpcRequest::Attach {
-            attachment: 1,
+            attachment: AttachmentNumber(1),
             streams: 1,
             slots: Vec::new(),
             kept: Vec::new(),
-            copy: 0,
+            copy: CopyNumber(0),
             table,
         };
         let response = Arc::new(receiver)

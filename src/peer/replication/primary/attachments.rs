@@ -8,6 +8,7 @@ use super::share::log_lost_key;
 use super::{Replica, ReplicaStreams};
 use crate::replication::stream::Stream;
 use crate::rpc::message::{RpcRequest, RpcResponse};
+use crate::rpc::numbers::AttachmentNumber;
 use crate::transport::stream_link::StreamLink;
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
@@ -31,16 +32,16 @@ impl ReplicaStreams {
     }
 
     /// Closes the streams to a replica. Returns the request that attaches it anew, and its number.
-    pub(crate) fn reopen(&self, to: NodeProcess) -> Option<(u64, RpcRequest)> {
+    pub(crate) fn reopen(&self, to: NodeProcess) -> Option<(AttachmentNumber, RpcRequest)> {
         self.remove_lost_slots(to);
 
         let mut state = self.state.lock();
-        let attachment = state.next_number();
-        let copy = state.copies.get(&to.id).copied().unwrap_or(0);
+        let attachment = AttachmentNumber(state.next_number());
+        let copy = state.copies.get(&to.id).copied().unwrap_or_default();
         let joining = state.joining.get(&to.id).cloned().unwrap_or_default();
         let replica = state.replica(to)?;
         self.close_streams(replica);
-        replica.opening = attachment;
+        replica.opening = Some(attachment);
 
         let request = RpcRequest::Attach {
             attachment,
@@ -89,7 +90,12 @@ impl ReplicaStreams {
     }
 
     /// Opens the streams to a replica that has accepted the attachment. Returns whether it has.
-    pub(crate) fn open(&self, to: NodeProcess, attachment: u64, response: &RpcResponse) -> bool {
+    pub(crate) fn open(
+        &self,
+        to: NodeProcess,
+        attachment: AttachmentNumber,
+        response: &RpcResponse,
+    ) -> bool {
         let RpcResponse::Attached {
             slots,
             changesets,
@@ -108,7 +114,7 @@ impl ReplicaStreams {
         // If the streams were closed since the request, the slots may have changed. The response
         // knows nothing of added ones, so they would count as lost.
         if let Some(replica) = state.replica(to)
-            && replica.opening == attachment
+            && replica.opening == Some(attachment)
         {
             replica.reach = Reach::Connected;
             replica.slots = replica.slots.intersection(&SlotSet::from_ranges(slots));
@@ -138,7 +144,7 @@ impl ReplicaStreams {
     }
 
     pub(super) fn close_streams(&self, replica: &mut Replica) {
-        replica.opening = 0;
+        replica.opening = None;
         self.change_streams(replica, Stream::close);
         replica.closed.notify_one();
     }
@@ -153,10 +159,10 @@ impl ReplicaStreams {
     }
 
     /// Number of the attachment of a replica; `None` unless all its streams are open.
-    pub(crate) fn attachment(&self, to: NodeProcess) -> Option<u64> {
+    pub(crate) fn attachment(&self, to: NodeProcess) -> Option<AttachmentNumber> {
         self.with_replica(to, |replica| {
-            let is_open = self.all_streams(replica, |stream| stream.is_open);
-            is_open.then_some(replica.opening)
+            let is_open = self.all_streams(replica, Stream::is_open);
+            replica.opening.filter(|_| is_open)
         })?
     }
 

@@ -8,6 +8,7 @@ use tokio::sync::Mutex as AsyncMutex;
 use super::ReplicaStreams;
 use crate::replication::error::TransferError;
 use crate::replication::stream::Stream;
+use crate::rpc::numbers::{AttachmentNumber, CopyNumber};
 use larder_base::invariant;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
@@ -24,9 +25,9 @@ impl ReplicaStreams {
     }
 
     /// Records the begin of a first copy, and returns its number.
-    pub(crate) fn begin_copy(&self, to: NodeProcess) -> u64 {
+    pub(crate) fn begin_copy(&self, to: NodeProcess) -> CopyNumber {
         let mut state = self.state.lock();
-        let number = state.next_number();
+        let number = CopyNumber(state.next_number());
         let earlier = state.copies.insert(to.id, number);
         invariant::check(earlier.is_none(), "first copies to one node take turns");
         number
@@ -74,7 +75,7 @@ impl ReplicaStreams {
     pub fn join(
         &self,
         to: NodeProcess,
-        attachment: Option<u64>,
+        attachment: Option<AttachmentNumber>,
         slots: &SlotSet,
         check_table: impl FnOnce() -> Result<(), TransferError>,
     ) -> Result<bool, TransferError> {
@@ -99,7 +100,7 @@ impl ReplicaStreams {
         replica.slots = replica.slots.union(slots);
         let joined = self.stream_slots(replica);
         self.change_streams(replica, |stream| stream.join(joined.clone()));
-        let is_same = |stream: &Stream| stream.is_open && attachment == Some(stream.attachment);
+        let is_same = |stream: &Stream| stream.is_open() && stream.attachment == attachment;
         if !self.all_streams(replica, is_same) {
             // The next attachment shows whether the replica still has the copy.
             self.close_streams(replica);

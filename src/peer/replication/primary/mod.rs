@@ -31,6 +31,7 @@ pub(crate) use self::attachments::Reach;
 pub(crate) use self::backlog::LeftShards;
 use self::share::Share;
 use crate::replication::stream::{Stream, StreamSlots};
+use crate::rpc::numbers::{AttachmentNumber, CopyNumber};
 use crate::task_yield::LOCK_WAIT;
 use larder_base::limits::SENDERS_MAX;
 use larder_base::lock::{MutexGuard, OuterMutex};
@@ -84,7 +85,7 @@ struct StreamsState {
     copy_work: CopyWork,
     replicas: BTreeMap<NodeId, Replica>,
     /// Numbers of the first copies in progress, by replica.
-    copies: BTreeMap<NodeId, u64>,
+    copies: BTreeMap<NodeId, CopyNumber>,
     /// First copies that the log continues already, by replica.
     joining: BTreeMap<NodeId, SlotSet>,
     /// A node receives one first copy at a time from this one.
@@ -105,8 +106,8 @@ struct Replica {
     /// Slots for which replies wait for it. It keeps its copies of them, also without further
     /// changes.
     counted: SlotSet,
-    /// Number of the attachment that is being requested; 0 if that request is outdated.
-    opening: u64,
+    /// The attachment that was requested last; `None` if that request is outdated.
+    opening: Option<AttachmentNumber>,
     reach: Reach,
     /// It has made no progress for so long that it may be suspended.
     is_silent: bool,
@@ -282,7 +283,7 @@ impl ReplicaStreams {
             !is_copying
                 && replica.slots.is_empty()
                 && replica.counted.is_empty()
-                && self.all_streams(replica, |stream| stream.is_open)
+                && self.all_streams(replica, Stream::is_open)
         })
     }
 
@@ -405,7 +406,7 @@ impl ReplicaStreams {
 
     fn is_applied_by(&self, replica: &Replica, changesets: &[ChangesetNumber]) -> bool {
         self.all_streams(replica, |stream| {
-            stream.is_open && stream.has_applied(0..changesets.len(), changesets)
+            stream.is_open() && stream.has_applied(0..changesets.len(), changesets)
         })
     }
 }

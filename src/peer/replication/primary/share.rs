@@ -254,9 +254,17 @@ impl Share {
 
                 let keyspace = &self.hub.keyspace;
                 let sequence = stream.next_sequence;
-                if stream.next_message(keyspace, &self.first_unsealed, &mut shards, now, payload) {
+                if let Some(attachment) = stream.attachment
+                    && stream.next_message(
+                        keyspace,
+                        &self.first_unsealed,
+                        &mut shards,
+                        now,
+                        payload,
+                    )
+                {
                     let header = MessageHeader {
-                        attachment: stream.attachment,
+                        attachment,
                         sequence,
                         sent: SendTime::now(&self.hub.clock),
                         known_missing: stream.known_missing,
@@ -336,7 +344,7 @@ impl Share {
     }
 
     fn has_work(&self) -> bool {
-        let is_broken = |stream: &Stream| !stream.is_open || stream.lacks_slots();
+        let is_broken = |stream: &Stream| !stream.is_open() || stream.lacks_slots();
         !self.unreleased.is_empty() || self.is_lagging || self.streams().any(is_broken)
     }
 
@@ -395,7 +403,7 @@ impl LinkedStream {
         let stream = &mut self.stream;
         // A later stream numbers its messages from 0 again, so this would acknowledge messages that
         // have not arrived.
-        if !stream.is_open || stream.attachment != acknowledgement.attachment {
+        if stream.attachment != Some(acknowledgement.attachment) {
             return;
         }
 

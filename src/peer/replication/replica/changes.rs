@@ -32,7 +32,7 @@ use crate::replication::changesets::{
 };
 use crate::replication::primary_clock::PrimaryClock;
 use crate::rpc::message;
-use crate::rpc::numbers::ChangesetId;
+use crate::rpc::numbers::{AttachmentNumber, ChangesetId, MessageNumber};
 use crate::slots::copies::CopiesOf;
 use crate::task_yield::LOCK_WAIT;
 use crate::transport::noise::DisconnectReason;
@@ -56,10 +56,11 @@ const PRESSURE_PERIOD: Duration = Duration::from_millis(50);
 /// What this node has received in one stream. It outlasts the stream's links.
 #[derive(Default)]
 pub(super) struct IncomingStream {
-    attachment: u64,
+    /// The attachment that has opened the stream; `None` before the first.
+    pub(super) attachment: Option<AttachmentNumber>,
     is_refused: bool,
-    /// Number of accepted messages since the attachment.
-    messages: u64,
+    /// The message that must come next. All earlier ones since the attachment are accepted.
+    next_sequence: MessageNumber,
     clock: PrimaryClock,
     /// Revision of the copies at which this node last had all that it has promised.
     revision: Option<u64>,
@@ -70,7 +71,7 @@ pub(super) struct IncomingStream {
     /// Changes of atomic batches that are incomplete, by shard.
     batches: BTreeMap<u8, PartialBatch>,
     /// Lost keys of which the primary may not know yet.
-    missing: Vec<LostKey>,
+    pub(super) missing: Vec<LostKey>,
     /// Number of the first of these keys within the stream, from 0.
     first_missing: u64,
 }
@@ -119,26 +120,16 @@ fn name_of(dictionary: &Option<Arc<Dictionary>>) -> Option<DictionaryName> {
 type Refusal = Option<PeerError>;
 
 impl IncomingStream {
-    /// Number of the attachment that has opened the stream; 0 before the first.
-    pub(super) fn attachment(&self) -> u64 {
-        self.attachment
-    }
-
     /// For each shard of the primary, the last applied changeset.
     pub(super) fn applied(&self) -> impl Iterator<Item = ChangesetId> {
         let changesets = self.applied.changesets.iter();
         changesets.map(|(&shard, &number)| ChangesetId { shard, number })
     }
 
-    /// Lost keys of which the primary may not know yet.
-    pub(super) fn missing(&self) -> &[LostKey] {
-        &self.missing
-    }
-
     /// Checks that a message continues the stream, and takes what its header says.
     fn follow(&mut self, header: MessageHeader) -> Result<(), Refusal> {
         // Later changes must not be applied without the earlier ones (R5).
-        if header.sequence != self.messages {
+        if header.sequence != self.next_sequence {
             return Err(Some(PeerError::MissingChangesets));
         }
 
@@ -159,9 +150,9 @@ impl IncomingStream {
 
     /// Begins anew after the applied changesets. The primary sends an incomplete atomic batch again
     /// from its first changeset.
-    pub(super) fn open(&mut self, attachment: u64) {
+    pub(super) fn open(&mut self, attachment: AttachmentNumber) {
         *self = Self {
-            attachment,
+            attachment: Some(attachment),
             applied: std::mem::take(&mut self.applied),
             missing: std::mem::take(&mut self.missing),
             ..Self::default()
@@ -308,8 +299,8 @@ impl ReplicaReceiver {
 
     fn acknowledgement(&self, primary: &Primary, stream: &mut IncomingStream) -> Acknowledgement {
         Acknowledgement {
-            attachment: stream.attachment,
-            messages: stream.messages,
+            attachment: stream.attachment.unwrap_or_default(),
+            messages: stream.next_sequence,
             missing: stream.missing.clone(),
             first_missing: stream.first_missing,
             pressure_bytes: self.hub.pressure_bytes(primary.process.id),
@@ -332,7 +323,7 @@ impl ReplicaReceiver {
             message::decode::<MessageHeader>(&body).ok_or(PeerError::Undecodable)?;
         // The last attachment has told the primary which changesets are applied, so it sends these
         // again.
-        if header.attachment != stream.attachment || stream.is_refused {
+        if header.attachment.non_zero() != stream.attachment || stream.is_refused {
             return Ok(());
         }
 
@@ -342,7 +333,7 @@ impl ReplicaReceiver {
             pushed.map_err(|error| self.refusal(primary, error))
         });
         match accepted {
-            Ok(()) => stream.messages += 1,
+            Ok(()) => stream.next_sequence = header.sequence.next(),
             Err(refusal) => self.refuse(primary, stream, refusal),
         }
         Ok(())

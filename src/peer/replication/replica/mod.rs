@@ -21,6 +21,7 @@ use crate::replication::error::RequestRefused;
 use crate::replication::incoming_copy::IncomingCopy;
 use crate::rpc::client::RpcClient;
 use crate::rpc::message::{CopyRequest, RpcRequest, RpcResponse, SendTime};
+use crate::rpc::numbers::{AttachmentNumber, CopyNumber, MessageNumber};
 use crate::slots::ownership::SlotOwnership;
 use larder_base::limits::SENDERS_MAX;
 use larder_base::lock::{Mutex, OuterMutex};
@@ -55,8 +56,9 @@ struct Primary {
     /// of the streams, and before that of the ownership.
     promised: OuterMutex<SlotSet>,
     incoming: AsyncMutex<Option<IncomingCopy>>,
-    /// Number of the latest first copy. A delayed request must not begin an earlier one.
-    last_copy: AtomicU64,
+    /// The latest first copy. A delayed request must not begin an earlier one. It changes only
+    /// under the lock of `incoming`.
+    last_copy: Mutex<Option<CopyNumber>>,
     /// Memory that the first copy in progress needs.
     expected_bytes: AtomicU64,
 }
@@ -72,11 +74,11 @@ impl Primary {
 
 /// See [`RpcRequest::Attach`].
 struct Attachment {
-    number: u64,
+    number: AttachmentNumber,
     streams: usize,
     slots: SlotSet,
     kept: SlotSet,
-    copy: u64,
+    copy: Option<CopyNumber>,
 }
 
 impl ReplicaReceiver {
@@ -156,7 +158,7 @@ impl ReplicaReceiver {
                     streams: usize::from(*streams),
                     slots: SlotSet::from_ranges(slots),
                     kept: SlotSet::from_ranges(kept),
-                    copy: *copy,
+                    copy: copy.non_zero(),
                 };
                 self.attach(&primary, &attachment).await
             }
@@ -215,9 +217,10 @@ impl ReplicaReceiver {
         request: &CopyRequest,
     ) -> Result<RpcResponse, RequestRefused> {
         let mut incoming = primary.incoming.lock().await;
-        if primary.last_copy.fetch_max(request.copy, Ordering::Relaxed) >= request.copy {
+        if request.copy.non_zero() <= *primary.last_copy.lock() {
             return Err("a later copy has begun".into());
         }
+        *primary.last_copy.lock() = Some(request.copy);
 
         // A primary sends one copy at a time, so an incomplete earlier one has failed. Its slots
         // are released.
@@ -277,8 +280,8 @@ impl ReplicaReceiver {
     async fn continue_copy(
         &self,
         primary: &Primary,
-        number: u64,
-        sequence: u64,
+        number: CopyNumber,
+        sequence: MessageNumber,
         sent: SendTime,
         records: &[u8],
     ) -> Result<RpcResponse, RequestRefused> {
@@ -288,15 +291,15 @@ impl ReplicaReceiver {
             .filter(|copy| copy.request.copy == number)
             .ok_or("the copy has ended")?;
         copy.apply(sequence, sent, records).await?;
-        self.copy_progress.fetch_max(sequence, Ordering::Relaxed);
+        self.copy_progress.fetch_max(sequence.0, Ordering::Relaxed);
         Ok(RpcResponse::Done)
     }
 
     async fn complete_copy(
         &self,
         primary: &Primary,
-        number: u64,
-        messages: u64,
+        number: CopyNumber,
+        end: MessageNumber,
     ) -> Result<RpcResponse, RequestRefused> {
         let mut incoming = primary.incoming.lock().await;
         let copy = incoming
@@ -305,7 +308,7 @@ impl ReplicaReceiver {
         primary.expected_bytes.store(0, Ordering::Relaxed);
         let mut promised = primary.promised.lock();
         let slots = copy.slots.clone();
-        let missing = copy.complete(messages)?;
+        let missing = copy.complete(end)?;
         if lost_bytes(&missing) > MISSING_MAX_BYTES {
             return Err("the replica has lost too many keys of the copy".into());
         }
@@ -332,17 +335,18 @@ impl ReplicaReceiver {
         for stream in all {
             streams.push(stream.lock().await);
         }
-        if attachment.number <= streams[0].attachment() {
+        if attachment.number.non_zero() <= streams[0].attachment {
             return Err("a later attachment has opened the streams".into());
         }
 
         let from = primary.process.id;
         let mut promised = primary.promised.lock();
         let present = self.ownership.copies_of(from);
-        let last_copy = primary.last_copy.load(Ordering::Relaxed);
+        let last_copy = *primary.last_copy.lock();
+        let is_later = last_copy.is_some_and(|copy| copy.began_after(attachment.number));
         // An incomplete copy stays if the request names it, or if it began after the request was
-        // sent. Attachments and copies share their numbers, which shows the latter.
-        let copying = if last_copy == attachment.copy || last_copy > attachment.number {
+        // sent.
+        let copying = if last_copy == attachment.copy || is_later {
             present.replica_slots.without(&present.complete)
         } else {
             primary.expected_bytes.store(0, Ordering::Relaxed);
@@ -358,7 +362,7 @@ impl ReplicaReceiver {
         for stream in &mut streams {
             stream.open(attachment.number);
             changesets.extend(stream.applied());
-            missing.push(stream.missing().to_vec());
+            missing.push(stream.missing.clone());
         }
 
         let ending = Arc::clone(self).end_unlinked_copies(Arc::clone(primary), attachment.number);
@@ -372,7 +376,11 @@ impl ReplicaReceiver {
 
     /// Ends the copies of a primary that has had no link at two checks in a row, because it sends
     /// their changes no more. Runs until the next attachment.
-    async fn end_unlinked_copies(self: Arc<Self>, primary: Arc<Primary>, attachment: u64) {
+    async fn end_unlinked_copies(
+        self: Arc<Self>,
+        primary: Arc<Primary>,
+        attachment: AttachmentNumber,
+    ) {
         let Some(first) = primary.streams.get().and_then(|streams| streams.first()) else {
             return;
         };
@@ -382,7 +390,7 @@ impl ReplicaReceiver {
             sleep(LINK_CHECK).await;
             // The lock keeps the next attachment out until the copies have ended.
             let stream = first.lock().await;
-            if stream.attachment() != attachment {
+            if stream.attachment != Some(attachment) {
                 return;
             }
 

@@ -3,7 +3,7 @@
 
 use super::{KEEPALIVE, MESSAGE_BYTES, SentMessage, ShardPosition, ShareTime, Stream};
 use crate::replication::changesets::{ChangesetPart, PART_HEAD_BYTES, put_change};
-use crate::rpc::numbers::ChangesetId;
+use crate::rpc::numbers::{ChangesetId, MessageNumber};
 use crate::task_yield::LOCK_WAIT;
 use larder_store::keyspace::Keyspace;
 use larder_store::shard_set::ShardSet;
@@ -29,7 +29,7 @@ impl Stream {
     ) -> bool {
         let is_full = self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX
             || self.in_flight.len() >= IN_FLIGHT_MESSAGES_MAX;
-        if !self.is_open || is_full {
+        if !self.is_open() || is_full {
             return false;
         }
 
@@ -101,7 +101,7 @@ impl Stream {
         message.bytes = payload.len();
         self.in_flight_bytes += message.bytes;
         self.in_flight.push_back(message);
-        self.next_sequence += 1;
+        self.next_sequence = self.next_sequence.next();
         true
     }
 
@@ -204,11 +204,11 @@ impl Stream {
         }
     }
 
-    /// Records that the replica has applied the first `messages` messages of this stream.
-    pub(crate) fn record_applied(&mut self, messages: u64, now: ShareTime) {
-        let first = self.next_sequence - self.in_flight.len() as u64;
+    /// Records that the replica has applied the messages of this stream before `end`.
+    pub(crate) fn record_applied(&mut self, end: MessageNumber, now: ShareTime) {
+        let first = self.next_sequence.0 - self.in_flight.len() as u64;
         // An acknowledgement counts all messages of the stream, so a repeated one changes nothing.
-        for _ in first..messages.min(self.next_sequence) {
+        for _ in first..end.min(self.next_sequence).0 {
             let Some(message) = self.in_flight.pop_front() else {
                 break;
             };

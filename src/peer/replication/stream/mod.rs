@@ -18,7 +18,7 @@ use std::ops::Add;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::rpc::numbers::ChangesetId;
+use crate::rpc::numbers::{AttachmentNumber, ChangesetId, MessageNumber};
 use larder_base::clock::RunTime;
 use larder_cluster::slot_set::SlotSet;
 use larder_store::compression::DictionaryName;
@@ -84,9 +84,8 @@ impl StreamSlots {
 /// A stream, and the state that continues from one attachment to the next.
 #[derive(Debug, Default)]
 pub(crate) struct Stream {
-    /// Number of the present attachment; 0 before the first.
-    pub(crate) attachment: u64,
-    pub(crate) is_open: bool,
+    /// The attachment that has opened the stream; `None` while it is closed.
+    pub(crate) attachment: Option<AttachmentNumber>,
     /// The longest wait for an acknowledgement since this was last reset.
     pub(crate) longest_wait: Duration,
     /// The log of this shard has dropped changesets that the replica needs. The stream is closed,
@@ -97,7 +96,7 @@ pub(crate) struct Stream {
     in_flight: VecDeque<SentMessage>,
     in_flight_bytes: usize,
     /// Number of the next message within the stream.
-    pub(crate) next_sequence: u64,
+    pub(crate) next_sequence: MessageNumber,
     /// Number of lost keys that the replica has reported in this stream.
     pub(crate) known_missing: u64,
     /// The dictionary whose stored bytes the messages have.
@@ -182,16 +181,21 @@ impl Stream {
         }
     }
 
+    /// Whether an attachment has opened the stream, and it has not ended since.
+    pub(crate) fn is_open(&self) -> bool {
+        self.attachment.is_some()
+    }
+
     /// Ends the present stream. Messages on their way do not count any more.
     pub(crate) fn close(&mut self) {
-        self.is_open = false;
+        self.attachment = None;
         self.in_flight.clear();
         self.in_flight_bytes = 0;
         self.split_changeset = None;
     }
 
     /// Opens the stream for an attachment. The replica has applied these changesets.
-    pub(crate) fn open(&mut self, attachment: u64, changesets: &[ChangesetId]) {
+    pub(crate) fn open(&mut self, attachment: AttachmentNumber, changesets: &[ChangesetId]) {
         self.close();
         for &ChangesetId { shard, number } in changesets {
             if let Some(position) = self.shards.get_mut(usize::from(shard))
@@ -209,9 +213,8 @@ impl Stream {
         }
         self.report_all();
 
-        self.attachment = attachment;
-        self.is_open = true;
-        self.next_sequence = 0;
+        self.attachment = Some(attachment);
+        self.next_sequence = MessageNumber(0);
         self.dictionary = None;
         self.replica_dictionary = None;
     }
@@ -339,7 +342,7 @@ impl Stream {
     /// Whether it is the replica's turn: to open the stream, or to respond. Changesets that this
     /// node cannot send yet, because a long command holds their shard, are not its fault.
     pub(crate) fn awaits_replica(&self) -> bool {
-        !self.is_open || !self.is_caught_up
+        !self.is_open() || !self.is_caught_up
     }
 
     /// Whether replies wait for the replica in any slot.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::messages::IN_FLIGHT_BYTES_MAX;
 use super::{ACKNOWLEDGEMENT_TIMEOUT, KEEPALIVE, MESSAGE_BYTES, ShareTime, Stream, StreamSlots};
 use crate::replication::changesets::{changes, parts};
-use crate::rpc::numbers::ChangesetId;
+use crate::rpc::numbers::{AttachmentNumber, ChangesetId, MessageNumber};
 use larder_base::slot::{Slot, slot_of};
 use larder_cluster::slot_set::SlotSet;
 use larder_store::compression::{Mode, STRING_BYTES_MAX};
@@ -48,7 +48,7 @@ impl Scene {
         let mut stream = Stream::new(1, ShareTime::default());
         stream.hold(0, first);
         stream.join(stream_slots(&keyspace, &slots[..1], &[]));
-        stream.open(1, &[]);
+        stream.open(AttachmentNumber(1), &[]);
         drop(stream.take_applied());
         let received = BTreeMap::new();
         Self {
@@ -97,7 +97,7 @@ impl Scene {
             .next_message(&self.keyspace, &sealed, shards, self.now, &mut payload)
             .then_some(())?;
         if !is_lost {
-            assert_eq!(sequence, self.messages, "the messages are numbered");
+            assert_eq!(sequence.0, self.messages, "the messages are numbered");
             self.messages += 1;
             let mut batch = Vec::new();
             for part in parts(&payload) {
@@ -116,14 +116,15 @@ impl Scene {
 
     /// The replica acknowledges all messages. Returns the last changeset that counts as applied.
     fn acknowledge(&mut self) -> Option<ChangesetNumber> {
-        self.stream.record_applied(self.messages, self.now);
+        self.stream
+            .record_applied(MessageNumber(self.messages), self.now);
         self.stream.take_applied().last().map(|last| last.number)
     }
 
     fn reopen(&mut self) {
         let changesets = self.applied.map(|number| ChangesetId { shard: 0, number });
-        self.stream
-            .open(self.stream.attachment + 1, changesets.as_slice());
+        let attachment = self.stream.attachment.expect("an open stream");
+        self.stream.open(attachment.next(), changesets.as_slice());
         self.messages = 0;
     }
 }
@@ -330,7 +331,9 @@ fn a_replica_is_not_blamed_for_a_worker_that_sends_slowly() {
     for seconds in 1..4 {
         scene.now.0 += SECOND;
         assert!(scene.send(false).is_some());
-        scene.stream.record_applied(scene.messages - 1, scene.now);
+        scene
+            .stream
+            .record_applied(MessageNumber(scene.messages - 1), scene.now);
         assert_eq!(
             scene.stream.measure_lag_of_replica(&sealed, scene.now),
             seconds * SECOND
@@ -367,7 +370,7 @@ fn a_replica_is_awaited_only_for_what_was_sent_to_it() {
     assert!(scene.send(false).is_some());
     assert!(scene.stream.awaits_replica());
 
-    scene.stream.open(2, &[]);
+    scene.stream.open(AttachmentNumber(2), &[]);
     assert!(scene.stream.awaits_replica(), "a new stream is no progress");
 }
 
@@ -377,7 +380,7 @@ fn a_replica_that_is_too_far_behind_loses_its_slots() {
     let changeset = scene.write("a", 1);
     scene.keyspace.lock(0).release_changesets(changeset.next());
     assert_eq!(scene.send(false), None);
-    assert!(scene.stream.lost_shard == Some(0) && !scene.stream.is_open);
+    assert!(scene.stream.lost_shard == Some(0) && !scene.stream.is_open());
     scene.stream.set_slots(StreamSlots::default());
     assert_eq!(scene.stream.first_needed(0), None);
 }
