@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::slots::copies::CopiesOf;
+use crate::slots::copies::{CopiesOf, Revision};
 use crate::slots::ownership::SlotOwnership;
 use larder_base::slot::Slot;
 use larder_base::wait::WakeEvent;
@@ -28,7 +28,7 @@ pub struct Claim<'a> {
     ownership: &'a SlotOwnership,
     slots: Vec<Slot>,
     /// Revision of the copies at the begin.
-    revision: u64,
+    revision: Revision,
     /// Those whose copies clients do not read until its end.
     hidden: Option<Box<SlotSet>>,
 }
@@ -60,7 +60,7 @@ impl SlotOwnership {
     }
 
     /// Marks slots as claimed, unless another claim has one of them.
-    fn mark(&self, mut slots: Vec<Slot>, revision: u64) -> Option<Claim<'_>> {
+    fn mark(&self, mut slots: Vec<Slot>, revision: Revision) -> Option<Claim<'_>> {
         let taken = slots
             .iter()
             .position(|slot| !self.claims.slots.insert(*slot));

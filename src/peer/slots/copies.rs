@@ -7,6 +7,12 @@ use std::sync::atomic::{AtomicU64, Ordering, fence};
 use larder_cluster::copies::{CopyStates, ForbiddenTransition, LocalCopy};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::{SharedSlotSet, SlotSet};
+use larder_store::number_type;
+
+number_type! {
+    /// A version of the copies of this node. It means nothing to other nodes.
+    Revision
+}
 
 /// The copies of this node.
 #[derive(Default)]
@@ -30,9 +36,9 @@ pub(super) struct Claims {
 
 impl Claims {
     /// Grows with each change of the copies or of the slot table, and with each [`Self::read`].
-    pub(super) fn revision(&self) -> u64 {
+    pub(super) fn revision(&self) -> Revision {
         fence(Ordering::SeqCst);
-        self.revision.load(Ordering::Relaxed)
+        Revision(self.revision.load(Ordering::Relaxed))
     }
 
     /// Makes the next claim of each thread check the copies again, under the lock.
@@ -52,7 +58,7 @@ impl Claims {
 #[derive(Default)]
 pub struct CopiesOf {
     /// The [revision](super::ownership::SlotOwnership::copies_revision) at the time of the call.
-    pub revision: u64,
+    pub revision: Revision,
     pub replica_slots: SlotSet,
     pub complete: SlotSet,
 }

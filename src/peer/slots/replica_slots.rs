@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use crate::slots::copies::{CopiesOf, report_forbidden};
+use crate::slots::copies::{CopiesOf, Revision, report_forbidden};
 use crate::slots::ownership::{OwnershipState, SlotOwnership};
 use larder_cluster::copies::{LocalCopy, LocalEvent};
 use larder_cluster::id::{NodeId, NodeProcess};
@@ -337,7 +337,7 @@ impl SlotOwnership {
 
     /// A number that changes whenever the result of [`Self::copies_of`] may. It takes no lock
     /// unless the store has lost copies.
-    pub fn copies_revision(&self) -> u64 {
+    pub fn copies_revision(&self) -> Revision {
         if self.hub.keyspace.has_copy_losses() {
             self.drop_flushed_copies(&mut self.state.lock());
         }

@@ -32,8 +32,8 @@ use larder_cluster::copies::{CopyEvent, CopyState, CopyStates, TableFacts};
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::replica_placement::Partners;
 use larder_cluster::slot_set::SlotSet;
-use larder_cluster::slot_table::SlotTable;
 use larder_cluster::slot_table::in_sync::ReplicaChange;
+use larder_cluster::slot_table::{SlotTable, TableVersion};
 use larder_store::transfer::changeset::ChangesetNumber;
 
 /// Time between two checks while there is work, and between two proposals of this node.
@@ -101,7 +101,7 @@ struct InSyncSets {
     /// At most one.
     proposal: JoinSet<()>,
     /// Table version on which the last proposal was based.
-    proposed_on: u64,
+    proposed_on: TableVersion,
     /// Time of the last proposal.
     proposed_at: MonoTime,
 }
@@ -198,7 +198,7 @@ impl InSyncSets {
             comparisons: JoinSet::new(),
             out_of_memory: BTreeMap::new(),
             proposal: JoinSet::new(),
-            proposed_on: 0,
+            proposed_on: TableVersion::default(),
             proposed_at: MonoTime::ZERO,
         }
     }
@@ -290,7 +290,7 @@ impl InSyncSets {
                 .or_insert_with_key(ReplicaCopies::new);
         }
 
-        let undecided = table.slots_where(|range| range.decided_at <= self.proposed_on);
+        let undecided = table.slots_where(|range| range.decided_at <= self.proposed_on.version);
         for (process, replica) in &mut self.replicas {
             let member = table.current_member(process.id, process.incarnation);
             let own = member.map(|_| owned.clone()).unwrap_or_default();

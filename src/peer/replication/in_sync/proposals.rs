@@ -116,7 +116,7 @@ impl InSyncSets {
 
         // The proposal may add a replica until a table shows a later decision on the slot.
         // `follow_table` tells that by this version.
-        self.proposed_on = self.table.version;
+        self.proposed_on = self.table.full_version();
         self.proposed_at = now;
         let node = Arc::clone(&self.node);
         let known = self.table.version;

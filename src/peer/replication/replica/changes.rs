@@ -33,7 +33,7 @@ use crate::replication::changesets::{
 use crate::replication::primary_clock::PrimaryClock;
 use crate::rpc::message;
 use crate::rpc::numbers::{AttachmentNumber, ChangesetId, MessageNumber};
-use crate::slots::copies::CopiesOf;
+use crate::slots::copies::{CopiesOf, Revision};
 use crate::task_yield::LOCK_WAIT;
 use crate::transport::noise::DisconnectReason;
 use crate::transport::peer_error::PeerError;
@@ -63,7 +63,7 @@ pub(super) struct IncomingStream {
     next_sequence: MessageNumber,
     clock: PrimaryClock,
     /// Revision of the copies at which this node last had all that it has promised.
-    revision: Option<u64>,
+    revision: Option<Revision>,
     /// The copies at the last claim.
     copies: CopiesOf,
     dictionaries: StreamDictionaries,
