@@ -116,8 +116,13 @@ fn name_of(dictionary: &Option<Arc<Dictionary>>) -> Option<DictionaryName> {
     Some(dictionary.as_ref()?.name)
 }
 
-/// Reason to end a stream; `None` if this node has lost keys.
-type Refusal = Option<PeerError>;
+/// The reason to end a stream.
+enum Refusal {
+    /// The primary has sent what it must not. That counts as its error.
+    Invalid(PeerError),
+    /// This node has no copy of some slots any more, which is no fault of the primary.
+    CopyEnded,
+}
 
 impl IncomingStream {
     /// For each shard of the primary, the last applied changeset.
@@ -130,13 +135,13 @@ impl IncomingStream {
     fn follow(&mut self, header: MessageHeader) -> Result<(), Refusal> {
         // Later changes must not be applied without the earlier ones (R5).
         if header.sequence != self.next_sequence {
-            return Err(Some(PeerError::MissingChangesets));
+            return Err(Refusal::Invalid(PeerError::MissingChangesets));
         }
 
         // The first parts of an atomic batch would be expanded with the wrong dictionary.
         let is_kept = header.dictionary == name_of(&self.dictionaries.used);
         if !is_kept && !self.batches.is_empty() || !self.dictionaries.follow(header.dictionary) {
-            return Err(Some(PeerError::Undecodable));
+            return Err(Refusal::Invalid(PeerError::Undecodable));
         }
 
         // An acknowledgement may be lost with its link, so lost keys are repeated until the primary
@@ -359,7 +364,9 @@ impl ReplicaReceiver {
 
     fn refuse(&self, primary: &Primary, stream: &mut IncomingStream, refusal: Refusal) {
         stream.is_refused = true;
-        if let Some((error, address)) = refusal.zip(self.rpc.address(primary.process.id)) {
+        if let Refusal::Invalid(error) = refusal
+            && let Some(address) = self.rpc.address(primary.process.id)
+        {
             self.rpc.pool().peer_errors().record(error, address);
         }
     }
@@ -412,7 +419,7 @@ impl ReplicaReceiver {
                 ends_batch,
                 number,
                 changes,
-            } = part.ok_or(Some(PeerError::Undecodable))?;
+            } = part.ok_or(Refusal::Invalid(PeerError::Undecodable))?;
 
             let begun = stream.batches.remove(&shard);
             let is_split = begun.is_some() || !ends_batch;
@@ -422,7 +429,7 @@ impl ReplicaReceiver {
                 batch.memory.add(&self.hub, payload.len());
             }
             if batch.memory.bytes() > ATOMIC_BATCH_MAX_BYTES {
-                return Err(Some(PeerError::ReplicationOverload));
+                return Err(Refusal::Invalid(PeerError::ReplicationOverload));
             }
 
             batch.chunks.push_back(payload.slice_ref(changes));
@@ -432,7 +439,8 @@ impl ReplicaReceiver {
             }
             batches.push(AtomicBatch {
                 last: ChangesetId { shard, number },
-                slots: BatchSlots::of(&batch.chunks).ok_or(Some(PeerError::Undecodable))?,
+                slots: BatchSlots::of(&batch.chunks)
+                    .ok_or(Refusal::Invalid(PeerError::Undecodable))?,
                 chunks: batch.chunks,
                 memory: batch.memory,
                 dictionary: stream.dictionaries.used.clone(),
@@ -463,22 +471,27 @@ impl ReplicaReceiver {
             return Ok(());
         }
         self.ownership.discard_copies(&SlotSet::from_iter(broken));
-        Err(None)
+        Err(Refusal::CopyEnded)
     }
 
     fn refusal(&self, primary: &Primary, error: BatchError) -> Refusal {
         match error {
             BatchError::Apply(ApplyError::Malformed(_) | ApplyError::OutOfSequence) => {
-                Some(PeerError::Undecodable)
+                Refusal::Invalid(PeerError::Undecodable)
             }
-            BatchError::Apply(ApplyError::UnexpectedSlot(_)) => Some(PeerError::ForeignSlot),
-            BatchError::Apply(ApplyError::OutOfMemory) => None,
+            BatchError::Apply(ApplyError::UnexpectedSlot(_)) => {
+                Refusal::Invalid(PeerError::ForeignSlot)
+            }
+            BatchError::Apply(ApplyError::OutOfMemory) => Refusal::CopyEnded,
             BatchError::Unclaimed(slots) => {
                 // The primary may not know yet that a promised slot has a new owner.
                 let complete = self.ownership.copies_of(primary.process.id).complete;
                 let known = primary.promised.lock().union(&complete);
-                let is_foreign = slots.iter().any(|slot| !known.contains(*slot));
-                is_foreign.then_some(PeerError::ForeignSlot)
+                if slots.iter().all(|slot| known.contains(*slot)) {
+                    Refusal::CopyEnded
+                } else {
+                    Refusal::Invalid(PeerError::ForeignSlot)
+                }
             }
         }
     }
