@@ -463,6 +463,12 @@ impl InSyncSets {
             };
             let replicas: Vec<(NodeProcess, SlotSet)> =
                 self.replicas.iter().map(continued).collect();
+            debug_assert!(
+                replicas
+                    .iter()
+                    .all(|(to, slots)| slots.is_empty() || processes.contains(to)),
+                "a replica whose copies continue has streams"
+            );
             node.streams()
                 .adopt(&unlogged.all.intersection(&self.owned), &replicas);
         }
@@ -476,9 +482,14 @@ impl InSyncSets {
         // writes must still find its copies. The result of a comparison must find the entry that
         // started it, and not a later one with other slots.
         self.replicas.retain(|process, replica| {
-            processes.contains(process)
+            let is_kept = processes.contains(process)
                 || replica.states.any(CopyState::is_detached)
-                || replica.is_comparing
+                || replica.is_comparing;
+            debug_assert!(
+                is_kept || replica.published.is_empty(),
+                "no reply waits for a replica without an entry"
+            );
+            is_kept
         });
 
         // This admits the first write to the new slots, whose reply must wait for their replicas

@@ -156,6 +156,7 @@ impl IncomingStream {
     /// Begins anew after the applied changesets. The primary sends an incomplete atomic batch again
     /// from its first changeset.
     pub(super) fn open(&mut self, attachment: AttachmentNumber) {
+        debug_assert!(self.attachment < Some(attachment), "streams open in order");
         *self = Self {
             attachment: Some(attachment),
             applied: std::mem::take(&mut self.applied),

@@ -264,6 +264,7 @@ impl Stream {
 
     /// Continues with `slots`. The replica has a copy of the new ones up to the held changesets.
     pub(crate) fn join(&mut self, slots: StreamSlots) {
+        debug_assert!(self.can_join(), "no change is applied twice");
         for position in &mut self.shards {
             if let Some(first) = position.held.take() {
                 position.cursor.get_or_insert(Cursor::at(first));
