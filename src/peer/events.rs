@@ -174,9 +174,7 @@ fn changes(
 /// Announces the numbers of this node's keys, and takes those of the others.
 fn exchange_key_counts(node: &Node, table: &SlotTable, keys: &mut KeyEstimates) {
     if let Some(totals) = NodeTotals::measure(node.hub()) {
-        let is_member = table
-            .current_member(node.id(), node.incarnation())
-            .is_some();
+        let is_member = table.is_current(node.process());
         node.gossip().update_metadata(|metadata| {
             metadata.totals = totals;
             if is_member {

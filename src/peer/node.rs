@@ -124,13 +124,7 @@ impl Node {
     /// Records the report of a process that saves or loads its snapshot, if the slot table lists
     /// it.
     pub(crate) fn note_progress(&self, process: NodeProcess, progress: SnapshotProgress) {
-        if self
-            .ownership
-            .newest()
-            .member(process.id)
-            .map(Member::process)
-            == Some(process)
-        {
+        if self.ownership.newest().lists(process) {
             self.progress.lock().insert(process, progress);
         }
     }
@@ -271,7 +265,7 @@ impl Node {
         tokio::select! {
             biased;
             response = responding => Some(response),
-            _ = tables.wait_for(|table| table.current_member(other.id, other.incarnation).is_none()) => None,
+            _ = tables.wait_for(|table| !table.is_current(other)) => None,
         }
     }
 

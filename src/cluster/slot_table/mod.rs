@@ -388,6 +388,12 @@ impl SlotTable {
             .filter(|member| member.incarnation == incarnation && member.is_present())
     }
 
+    /// Whether a process is a [current member](Self::current_member).
+    pub fn is_current(&self, process: NodeProcess) -> bool {
+        self.current_member(process.id, process.incarnation)
+            .is_some()
+    }
+
     /// The members that get leases.
     pub fn present(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.is_present())

@@ -104,10 +104,7 @@ pub(crate) fn update_event_receivers(node: &Node) {
 /// Whether the slot table lists this process as present. Other nodes exchange messages only with
 /// such a one.
 fn is_member(node: &Node) -> bool {
-    node.ownership()
-        .table()
-        .current_member(node.id(), node.incarnation())
-        .is_some()
+    node.ownership().table().is_current(node.process())
 }
 
 /// Opens a queue to each other member, and closes those to former members.

@@ -101,9 +101,7 @@ impl DedupFilter {
     pub(crate) fn accept(&self, table: &SlotTable, from: &PeerHello, number: u64) -> bool {
         let is_member = from.cluster == table.cluster
             && from.cluster.is_bootstrapped()
-            && table
-                .current_member(from.node_id, from.incarnation)
-                .is_some();
+            && table.is_current(from.process());
         if !is_member {
             return false;
         }

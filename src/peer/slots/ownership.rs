@@ -463,13 +463,10 @@ impl SlotOwnership {
     pub fn take_unannounced_losses(&self) -> SlotSet {
         let mut state = self.state.lock();
         // A table that lists an earlier process of this node gives it nothing to serve.
-        match state
-            .view
-            .table
-            .current_member(self.process.id, self.process.incarnation)
-        {
-            Some(_) => std::mem::take(&mut state.unannounced_losses),
-            None => SlotSet::default(),
+        if state.view.table.is_current(self.process) {
+            std::mem::take(&mut state.unannounced_losses)
+        } else {
+            SlotSet::default()
         }
     }
 

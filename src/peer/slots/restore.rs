@@ -61,11 +61,7 @@ impl SlotOwnership {
     /// The slots of this node of which all in-sync members have every write.
     fn replicated_slots(&self, state: &OwnershipState) -> SlotSet {
         // An absent process has forgotten the progress of its replicas.
-        let is_present = state
-            .view
-            .table
-            .current_member(self.process.id, self.process.incarnation)
-            .is_some();
+        let is_present = state.view.table.is_current(self.process);
         if !is_present && state.predecessor.is_none() {
             return SlotSet::default();
         }

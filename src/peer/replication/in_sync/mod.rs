@@ -428,11 +428,7 @@ impl InSyncSets {
         // `adopt` skips a replica without streams, so they are created before it. An unused stream
         // stays until it has told its node to drop the last copies.
         let is_needed = |process: &NodeProcess, replica: &ReplicaCopies| {
-            let is_member = self
-                .table
-                .current_member(process.id, process.incarnation)
-                .is_some();
-            is_member
+            self.table.is_current(*process)
                 && (!replica.used().is_empty()
                     || replica.states.any(CopyState::is_detached)
                     || !replica.is_stalled() && !node.streams().is_idle(*process))

@@ -106,11 +106,7 @@ impl ReplicaReceiver {
         let table = self.ownership.table();
         table.current_member(process.id, process.incarnation)?;
 
-        primaries.retain(|_, known| {
-            table
-                .current_member(known.process.id, known.process.incarnation)
-                .is_some()
-        });
+        primaries.retain(|_, known| table.is_current(known.process));
 
         if let Some(known) = primaries.get(&process.id) {
             return Some(Arc::clone(known));
@@ -257,14 +253,8 @@ impl ReplicaReceiver {
     /// Ends the copies of a primary's slots except the `kept` ones. Does nothing once the process
     /// has left the table: a restarted node has the same id, and its copies must stay.
     fn release_copies(&self, primary: &Primary, kept: &SlotSet) {
-        let NodeProcess { id, incarnation } = primary.process;
-        if self
-            .ownership
-            .table()
-            .current_member(id, incarnation)
-            .is_some()
-        {
-            self.ownership.release_copies(id, kept);
+        if self.ownership.table().is_current(primary.process) {
+            self.ownership.release_copies(primary.process.id, kept);
         }
     }
 
