@@ -351,23 +351,17 @@ impl ReplicationLog {
             ends_batch,
         });
 
-        // The keys that are still listed follow in the next changeset.
-        if !ends_batch {
-            self.dictionary.clone_from(&changeset.dictionary);
-        }
         self.open_changeset = self.open_changeset.next();
         self.segment_bytes = 0;
         self.saved_bytes = 0;
-        self.seal_cost = if ends_batch {
-            SealCost::Low
+        if ends_batch {
+            self.seal_cost = SealCost::Low;
+            self.batch_changesets = 0;
         } else {
-            self.seal_cost
-        };
-        self.batch_changesets = if ends_batch {
-            0
-        } else {
-            self.batch_changesets + 1
-        };
+            // The keys that are still listed follow in the next changeset.
+            self.dictionary.clone_from(&changeset.dictionary);
+            self.batch_changesets += 1;
+        }
 
         self.sealed_bytes += changeset.bytes();
         self.shared_bytes += changeset.shared_bytes();

@@ -30,6 +30,7 @@ use larder::peer::slots::copies::CopiesOf;
 use larder::peer::slots::ownership::SlotOwnership;
 use larder::peer::start::{NodeConfig, start};
 use larder::peer::transport::net::TcpNet;
+use larder::peer::transport::noise::DisconnectReason;
 use larder::peer::transport::peer_error::PeerError;
 use larder::peer::transport::threads::NodeThreads;
 use larder::raft::WriteMode;
@@ -455,7 +456,10 @@ fn invalid_messages_are_counted_and_change_nothing() {
         assert_eq!(outdated.messages.0, 0, "the message is ignored");
         let [primary, replica] = &pair.nodes;
         let unknown = replica.receiver().receive(primary.process(), 2, Vec::new());
-        assert_eq!(unknown.await, Err(PeerError::OldStream));
+        assert!(matches!(
+            unknown.await,
+            Err(DisconnectReason::PeerError(PeerError::OldStream))
+        ));
         pair.write("last", 1_000);
         pair.wait_until_equal().await;
     });

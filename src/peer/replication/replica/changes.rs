@@ -226,13 +226,9 @@ impl ReplicaReceiver {
         from: NodeProcess,
         sender: usize,
         messages: Vec<Vec<u8>>,
-    ) -> Result<Acknowledgement, PeerError> {
+    ) -> Result<Acknowledgement, DisconnectReason> {
         let primary = self.primary(from).ok_or(PeerError::OldStream)?;
-        let received = self.receive_from(&primary, sender, messages, None).await;
-        received.map_err(|end| match end {
-            DisconnectReason::PeerError(error) => error,
-            _ => PeerError::OldStream,
-        })
+        self.receive_from(&primary, sender, messages, None).await
     }
 
     /// Returns when all accepted messages are applied. While they wait for a shard, it takes
