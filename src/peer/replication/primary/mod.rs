@@ -356,13 +356,13 @@ impl ReplicaStreams {
     /// Whether the last [`Self::detect_stall`] has found a replica silent, or one of its
     /// acknowledgements has taken longer than this since the last call.
     pub(crate) fn take_slowness(&self, to: NodeProcess, limit: Duration) -> bool {
-        let has_been_slow = self.with_replica(to, |replica| {
+        let was_slow = self.with_replica(to, |replica| {
             let waits = self
                 .each_share()
                 .map(|mut share| share.take_longest_wait(to.id));
             waits.max() > Some(limit) || replica.is_silent
         });
-        has_been_slow.unwrap_or(false)
+        was_slow.unwrap_or(false)
     }
 
     /// Makes writes wait before they run, in the slots whose replies would wait for a replica that

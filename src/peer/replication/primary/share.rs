@@ -253,15 +253,10 @@ impl Share {
                 }
 
                 let keyspace = &self.hub.keyspace;
+                let first_unsealed = &self.first_unsealed;
                 let sequence = stream.next_sequence;
                 if let Some(attachment) = stream.attachment
-                    && stream.next_message(
-                        keyspace,
-                        &self.first_unsealed,
-                        &mut shards,
-                        now,
-                        payload,
-                    )
+                    && stream.next_message(keyspace, first_unsealed, &mut shards, now, payload)
                 {
                     let header = MessageHeader {
                         attachment,

@@ -257,8 +257,8 @@ impl Stream {
     /// its changes twice.
     pub(crate) fn can_join(&self) -> bool {
         self.shards.iter().all(|position| {
-            let both = position.cursor.zip(position.held);
-            both.is_none_or(|(cursor, first)| cursor.applied.next() >= first)
+            let joining = position.cursor.zip(position.held);
+            joining.is_none_or(|(cursor, first)| cursor.applied.next() >= first)
         })
     }
 
@@ -298,8 +298,8 @@ impl Stream {
         now.since(self.checkpoint_at)
     }
 
-    /// The part of [`Self::measure_lag`] that is the replica's fault. It ends whenever the replica has all
-    /// that was sent, because the rest has then waited for a busy worker of this node.
+    /// The part of [`Self::measure_lag`] that is the replica's fault. It ends whenever the replica
+    /// has all that was sent, because the rest has then waited for a busy worker of this node.
     pub(crate) fn measure_lag_of_replica(
         &mut self,
         first_unsealed: &[ChangesetNumber],
@@ -335,8 +335,8 @@ impl Stream {
     ) -> bool {
         shards.into_iter().all(|shard| {
             let position = &self.shards[shard];
-            let both = position.cursor.zip(changesets.get(shard));
-            both.is_none_or(|(cursor, wanted)| cursor.applied >= position.repaired_by.max(*wanted))
+            let due = position.cursor.zip(changesets.get(shard));
+            due.is_none_or(|(cursor, wanted)| cursor.applied >= position.repaired_by.max(*wanted))
         })
     }
 
