@@ -6,6 +6,7 @@
 
 pub use larder_app as app;
 pub use larder_base as base;
+pub use larder_cache_policy as cache_policy;
 pub use larder_cli as cli;
 pub use larder_client as client;
 pub use larder_cluster as cluster;

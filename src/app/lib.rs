@@ -15,11 +15,11 @@ use std::sync::Arc;
 use anyhow::Context;
 
 use crate::cluster::snapshot::ProgressReports;
-use larder_base::budget::safe_limit_bytes;
 use larder_base::clock::Clock;
 use larder_base::rng::Rng;
 use larder_base::text::human_memory;
 use larder_base::version;
+use larder_cache_policy::memory_budget::safe_limit_bytes;
 use larder_cluster::routing::SlotRouter;
 use larder_command::cache::rule_sources;
 use larder_command::families;

@@ -8,13 +8,11 @@
 //! limits   shared fixed bounds               cpu_yield    cooperative yielding during long work
 //! crc64    checksum of DUMP and RDB files    file         creates files with safe modes
 //! format   levels of the cluster's formats   os/          all that differs between Linux and macOS
-//! rules/   options for keys with a prefix    budget/      the rules of memory, eviction policies
 //! sort/    one sort for all cold callers     invariant    checks that a release makes, too
 //! wait     why a request waits, and its rule
 //! ```
 #![warn(unreachable_pub)]
 
-pub mod budget;
 pub mod clock;
 pub mod cpu_yield;
 pub mod crc64;
@@ -27,7 +25,6 @@ pub mod lock;
 pub mod num;
 pub mod os;
 pub mod rng;
-pub mod rules;
 pub mod slot;
 pub mod sort;
 pub mod text;

@@ -4,7 +4,7 @@ use crate::container;
 use crate::error::InvalidValue;
 use crate::param::ValueKind;
 use crate::types::{Value, parse_memory};
-use larder_base::budget::Budget;
+use larder_cache_policy::memory_budget::Budget;
 
 /// The value of `maxmemory-clients`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

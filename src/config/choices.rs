@@ -3,7 +3,7 @@
 use crate::error::InvalidValue;
 use crate::param::ValueKind;
 use crate::types::Value;
-pub use larder_base::budget::policy::Policy as EvictionPolicy;
+pub use larder_cache_policy::eviction_policy::Policy as EvictionPolicy;
 
 /// An enumeration that a parameter can hold. A variant's first name is printed; further names are
 /// synonyms.

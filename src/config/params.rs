@@ -19,15 +19,15 @@ use crate::secret::{Lines, Secret};
 use crate::types::{
     BindAddress, FileMode, Fixed, MemoryLimit, NodeName, OutputLimits, Percentiles, Value,
 };
-use larder_base::budget::Budget;
 use larder_base::format::FormatLevels;
 use larder_base::limits::{
     BACKPRESSURE_MAX_BYTES, BULK_LIMIT_MIN, CLUSTER_HASH_SHARDS_MAX, CLUSTER_NODES_MAX,
     DATABASES_MAX, READ_BYTES, SHARDS_MAX,
 };
-use larder_base::rules::definition::RuleDefinitions;
 use larder_base::slot::SpreadDatabase;
 use larder_base::version::{REDIS_VERSION, RedisVersion};
+use larder_cache_policy::memory_budget::Budget;
+use larder_cache_policy::prefix_rules::definition::RuleDefinitions;
 
 /// Maximum of most integer parameters of Redis.
 const INT_MAX: i64 = i32::MAX as i64;

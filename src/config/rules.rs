@@ -4,7 +4,9 @@ use crate::Config;
 use crate::error::{InvalidValue, SettingError};
 use crate::param::ValueKind;
 use crate::types::Value;
-use larder_base::rules::definition::{self, RuleDefinitions, RuleOptions, RuleScope};
+use larder_cache_policy::prefix_rules::definition::{
+    self, RuleDefinitions, RuleOptions, RuleScope,
+};
 
 impl Value for RuleDefinitions {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {

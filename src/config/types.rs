@@ -7,7 +7,7 @@
 use crate::container;
 use crate::error::InvalidValue;
 use crate::param::ValueKind;
-use larder_base::budget::safe_limit_bytes;
+use larder_cache_policy::memory_budget::safe_limit_bytes;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use toml_edit::{Array, Value as Toml};
 

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use crate::account::{Account, Charge, PartReply};
-use larder_base::limits::{GATEWAY_REPLY_RESET_BYTES, GATEWAY_REPLY_ROOM_BYTES};
+use crate::limits::{GATEWAY_REPLY_RESET_BYTES, GATEWAY_REPLY_ROOM_BYTES};
 use larder_command::core::link::{REPLY_TOO_LARGE, Refusal};
 
 /// Wakes a gateway client when replies arrive, and sums their sizes. All requests of the client

@@ -16,11 +16,11 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{interval, timeout};
 use tracing::debug;
 
-use crate::link::{append_request, connect, unexpected};
-use crate::plan::{read_bulk, read_integer};
-use larder_base::limits::{
+use crate::limits::{
     GATEWAY_FEED_TIMEOUT, GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES, GATEWAY_TICK,
 };
+use crate::link::{append_request, connect, unexpected};
+use crate::plan::{read_bulk, read_integer};
 use larder_hub::Hub;
 use larder_hub::tracking::other_nodes::FeedKind;
 

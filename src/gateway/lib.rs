@@ -42,6 +42,7 @@ mod account;
 mod call;
 mod context;
 mod feeds;
+pub mod limits;
 mod link;
 mod local;
 mod pending;
@@ -60,12 +61,12 @@ use tokio::time::sleep;
 
 pub use crate::context::GatewayContext;
 use crate::feeds::maintain_feeds;
+use crate::limits::{GATEWAY_RETRY, GATEWAY_TICK};
 pub use crate::link::socket::LinkSocket;
 pub use crate::pipeline::Pipeline;
 pub use crate::plan::RemoteBlockingCommand;
 pub use crate::pool::UpstreamPool;
 pub use crate::remote_blocking::reservation::{give_back, reserve};
-use larder_base::limits::{GATEWAY_RETRY, GATEWAY_TICK};
 use larder_hub::clients::write_order::Overdue;
 
 /// Does the background work of a worker, as long as that runs. One worker of a node with a gateway

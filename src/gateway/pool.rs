@@ -10,10 +10,8 @@ use std::sync::Arc;
 use ahash::RandomState;
 use tokio::sync::{Notify, Semaphore};
 
+use crate::limits::{GATEWAY_SCRIPT_UPSTREAMS, GATEWAY_SPARE_UPSTREAMS, GATEWAY_TRANSFER_BYTES};
 use crate::upstream::{Purpose, Upstream, UpstreamKey};
-use larder_base::limits::{
-    GATEWAY_SCRIPT_UPSTREAMS, GATEWAY_SPARE_UPSTREAMS, GATEWAY_TRANSFER_BYTES,
-};
 use larder_cluster::slot_table::Member;
 use larder_hub::Hub;
 use larder_hub::cluster::stalls::LeaseState;

@@ -19,11 +19,11 @@ use tokio::time::sleep;
 
 use crate::account::{Charge, PartReply};
 use crate::call::{CallOutcome, ReplyNotifier, UpstreamCall};
+use crate::limits::{GATEWAY_READ_BYTES, GATEWAY_RETRY, GATEWAY_TRANSFER_BYTES};
 use crate::link::encode_message;
 use crate::plan::{KeyTransfer, SourceValue, TIME_REQUEST, read_integer, read_time_ms};
 use crate::pool::{UpstreamPool, Watcher};
 use crate::upstream::{Upstream, UpstreamKey};
-use larder_base::limits::{GATEWAY_READ_BYTES, GATEWAY_RETRY, GATEWAY_TRANSFER_BYTES};
 use larder_base::slot::Slot;
 use larder_command::cluster::gateway::{Hold, PartTarget};
 use larder_command::core::link::{ClockReadings, LinkMessage, REPLY_TOO_LARGE, Refusal};

@@ -42,6 +42,7 @@ mod events;
 pub mod gossip;
 mod leader_hint;
 mod lease;
+pub mod limits;
 mod local_member;
 pub mod node;
 mod probes;

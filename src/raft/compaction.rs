@@ -8,7 +8,7 @@
 
 use openraft::ServerState;
 
-use larder_base::limits::{RAFT_ENTRY_MAX_BYTES, RAFT_LOG_FULL_BYTES, RAFT_SNAPSHOT_BYTES};
+use crate::limits::{RAFT_ENTRY_MAX_BYTES, RAFT_LOG_FULL_BYTES, RAFT_SNAPSHOT_BYTES};
 use larder_cluster::slot_table::TableChange;
 use larder_cluster::slot_table::settings::SETTINGS_MAX_BYTES;
 

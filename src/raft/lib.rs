@@ -24,6 +24,7 @@ mod error;
 mod handler;
 mod latency;
 mod leader_contacts;
+pub mod limits;
 mod network;
 pub mod node_identity;
 mod reconfigure;
@@ -42,8 +43,8 @@ use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError,
 use openraft::{Config, LinearizerOption, ReadPolicy, SnapshotPolicy};
 use tokio::sync::{Notify, watch};
 
+use crate::limits::{RAFT_ENTRY_MAX_BYTES, RAFT_LOG_BATCH, RAFT_SNAPSHOT_ENTRIES};
 use larder_base::clock::{BootTime, Clock, millis};
-use larder_base::limits::{RAFT_ENTRY_MAX_BYTES, RAFT_LOG_BATCH, RAFT_SNAPSHOT_ENTRIES};
 use larder_base::lock::{Mutex, RwLock};
 use larder_base::rng::Rng;
 use larder_cluster::generation::{Generation, Term};

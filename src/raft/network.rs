@@ -20,7 +20,7 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{EmptyNode, Instant, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use serde::{Deserialize, Serialize};
 
-use larder_base::limits::{RAFT_LOG_BATCH, RAFT_MESSAGE_MAX_BYTES};
+use crate::limits::{RAFT_LOG_BATCH, RAFT_MESSAGE_MAX_BYTES};
 use larder_cluster::generation::{Generation, Term};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::SlotTable;

@@ -11,7 +11,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, EmptyNode};
 
-use larder_base::limits::DEMOTION_NOTICE_MAX;
+use crate::limits::DEMOTION_NOTICE_MAX;
 use larder_cluster::id::NodeId;
 use larder_cluster::voters::VoterCandidate;
 

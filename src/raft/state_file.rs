@@ -19,9 +19,9 @@ use openraft::EntryPayload;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use serde::{Deserialize, Serialize};
 
+use crate::limits::{RAFT_LOG_MAX, RAFT_STATE_MAX_BYTES};
 use larder_base::file;
 use larder_base::format::{FormatLevels, UnknownLevel};
-use larder_base::limits::{RAFT_LOG_MAX, RAFT_STATE_MAX_BYTES};
 use larder_cluster::generation::Generation;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::{SlotTable, TableChange};

@@ -22,8 +22,8 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use openraft::{Instant, OptionalSend, RaftSnapshotBuilder};
 
+use crate::limits::RAFT_LOG_BATCH_BYTES;
 use larder_base::format::FormatLevels;
-use larder_base::limits::RAFT_LOG_BATCH_BYTES;
 use larder_base::lock::Mutex;
 use larder_cluster::generation::Generation;
 use larder_cluster::id::NodeId;

@@ -5,8 +5,9 @@
 //! alone reports errors.
 
 use crate::args::{Args, Range32};
+use crate::limits::ARGS_RETAINED_MAX;
 use crate::request::short_number;
-use larder_base::limits::{ARGS_RETAINED_MAX, BULK_LIMIT_MIN};
+use larder_base::limits::BULK_LIMIT_MIN;
 
 /// Bytes that one scan examines. So no argument can exceed `proto-max-bulk-len`.
 const SCANNED_BYTES_MAX: usize = 256 * 1024;

@@ -15,6 +15,7 @@ pub mod ahead;
 pub mod args;
 pub mod error;
 pub mod inline;
+mod limits;
 pub mod long_input;
 pub mod output;
 pub mod reply;

@@ -6,8 +6,8 @@
 //! content. It only knows where its writer has noted an error, and that note stays with the error
 //! when output is cut or moved.
 
+use crate::limits::{REPLY_MOVE_MAX_BYTES, REPLY_RETAINED_BYTES};
 use bytes::Bytes;
-use larder_base::limits;
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
@@ -274,7 +274,7 @@ impl Output {
     }
 
     /// Removes the first `sent` pending bytes. Frees capacity beyond
-    /// [`REPLY_RETAINED_BYTES`](limits::REPLY_RETAINED_BYTES) once all output is sent.
+    /// [`REPLY_RETAINED_BYTES`](crate::limits::REPLY_RETAINED_BYTES) once all output is sent.
     ///
     /// # Panics
     /// If fewer bytes are pending.
@@ -325,7 +325,7 @@ impl Output {
         if self.shared.is_empty() && self.head == 0 && into.is_empty() {
             std::mem::swap(&mut self.copied, into);
             self.dropped += into.len() as u64;
-            self.copied.shrink_to(limits::REPLY_RETAINED_BYTES);
+            self.copied.shrink_to(REPLY_RETAINED_BYTES);
             return;
         }
         into.reserve(self.pending_bytes());
@@ -355,12 +355,12 @@ impl Output {
         if self.is_empty() {
             self.dropped += self.copied.len() as u64;
             self.copied.clear();
-            self.copied.shrink_to(limits::REPLY_RETAINED_BYTES);
+            self.copied.shrink_to(REPLY_RETAINED_BYTES);
             self.head = 0;
-        } else if self.head > limits::REPLY_RETAINED_BYTES && self.head > self.copied.len() / 2 {
+        } else if self.head > REPLY_RETAINED_BYTES && self.head > self.copied.len() / 2 {
             self.copied.drain(..self.head);
             self.copied
-                .shrink_to(self.copied.len() + limits::REPLY_RETAINED_BYTES);
+                .shrink_to(self.copied.len() + REPLY_RETAINED_BYTES);
             self.dropped += self.head as u64;
             self.head = 0;
         }
@@ -427,7 +427,7 @@ impl Output {
         let (copied_at, shared) = self.position(mark);
         assert!(copied_at >= self.head, "the reply is partly sent");
         let mut rest = Self::default();
-        if self.copied.len() - copied_at > limits::REPLY_RETAINED_BYTES.max(copied_at) {
+        if self.copied.len() - copied_at > REPLY_RETAINED_BYTES.max(copied_at) {
             // A copy would take the memory of a long reply twice, so that keeps the buffer.
             let earlier = self.copied.drain(..copied_at).collect();
             rest.copied = std::mem::replace(&mut self.copied, earlier);
@@ -478,7 +478,7 @@ impl Output {
     /// header as a shared segment.
     pub(crate) fn insert_header(&mut self, mark: OutputMark, header: &[u8]) {
         let (copied_at, shared) = self.position(mark);
-        if self.copied.len() - copied_at > limits::REPLY_MOVE_MAX_BYTES {
+        if self.copied.len() - copied_at > REPLY_MOVE_MAX_BYTES {
             let bytes = Bytes::copy_from_slice(header);
             self.shared_pending += bytes.len();
             let at = mark.copied;
@@ -513,9 +513,10 @@ fn insert(into: &mut Vec<u8>, at: usize, bytes: &[u8]) {
 
 #[cfg(test)]
 mod tests {
+    use crate::limits::REPLY_RETAINED_BYTES;
     use crate::reply::{Proto, Reply};
     use bytes::Bytes;
-    use larder_base::limits::{REPLY_RETAINED_BYTES, SHARED_REPLY_MIN};
+    use larder_base::limits::SHARED_REPLY_MIN;
     use proptest::prelude::{prop_assert_eq, proptest};
     use std::io::IoSlice;
 

@@ -15,7 +15,11 @@
 use crate::args::{Args, Range32};
 use crate::error::ProtocolError;
 use crate::inline;
-use larder_base::limits;
+use crate::limits::{
+    ARGS_MAX_UNAUTHENTICATED, ARGS_RETAINED_MAX, BULK_MAX_UNAUTHENTICATED,
+    INLINE_WORDS_RETAINED_BYTES,
+};
+use larder_base::limits::{ARGS_MAX, INLINE_MAX, REQUEST_MAX_BYTES};
 use larder_base::num;
 
 /// Limits for a request.
@@ -36,8 +40,8 @@ impl RequestLimits {
     pub const fn new(bulk_max_bytes: usize, authenticated: bool) -> Self {
         Self {
             bulk_max_bytes,
-            args_max: limits::ARGS_MAX,
-            inline_max_bytes: limits::INLINE_MAX,
+            args_max: ARGS_MAX,
+            inline_max_bytes: INLINE_MAX,
             authenticated,
         }
     }
@@ -156,16 +160,16 @@ impl Scanner {
 
     /// The memory for the positions of the arguments, if a request has very many.
     pub fn excess_bytes(&self) -> usize {
-        self.ranges.len().saturating_sub(limits::ARGS_RETAINED_MAX) * size_of::<Range32>()
+        self.ranges.len().saturating_sub(ARGS_RETAINED_MAX) * size_of::<Range32>()
     }
 
     /// Frees the memory of a large request that is done. The caller no longer needs its arguments.
     #[inline]
     pub fn release_excess(&mut self) {
-        if self.ranges.capacity() > limits::ARGS_RETAINED_MAX && !self.is_inside_request() {
+        if self.ranges.capacity() > ARGS_RETAINED_MAX && !self.is_inside_request() {
             self.ranges = Vec::new();
         }
-        if self.words.capacity() > limits::INLINE_WORDS_RETAINED_BYTES {
+        if self.words.capacity() > INLINE_WORDS_RETAINED_BYTES {
             self.words = Vec::new();
         }
     }
@@ -219,7 +223,7 @@ impl Scanner {
         if count > limits.args_max {
             return Err(Scan::Error(ProtocolError::InvalidCount));
         }
-        if !limits.authenticated && count > limits::ARGS_MAX_UNAUTHENTICATED {
+        if !limits.authenticated && count > ARGS_MAX_UNAUTHENTICATED {
             return Err(Scan::Error(ProtocolError::UnauthenticatedCount));
         }
 
@@ -270,7 +274,7 @@ impl Scanner {
         }
 
         // Offsets have 32 bits. Longer requests are rejected before their ranges are used.
-        if at > limits::REQUEST_MAX_BYTES {
+        if at > REQUEST_MAX_BYTES {
             return Err(Scan::Error(ProtocolError::TooBigRequest));
         }
         self.phase = ScanPhase::Start;
@@ -351,7 +355,7 @@ impl Scanner {
         }
 
         self.words.clear();
-        self.words.shrink_to(limits::INLINE_WORDS_RETAINED_BYTES);
+        self.words.shrink_to(INLINE_WORDS_RETAINED_BYTES);
         let line = buf[..end].strip_suffix(b"\r").unwrap_or(&buf[..end]);
         inline::split(line, &mut self.words, &mut self.ranges)
             .map_err(|_| Scan::Error(ProtocolError::UnbalancedQuotes))?;
@@ -412,7 +416,7 @@ fn check_bulk(length: usize, limits: &RequestLimits) -> Result<(), ScanExit> {
     if length > limits.bulk_max_bytes {
         return Err(Scan::Error(ProtocolError::InvalidLength));
     }
-    if !limits.authenticated && length > limits::BULK_MAX_UNAUTHENTICATED {
+    if !limits.authenticated && length > BULK_MAX_UNAUTHENTICATED {
         return Err(Scan::Error(ProtocolError::UnauthenticatedLength));
     }
     Ok(())
@@ -421,7 +425,7 @@ fn check_bulk(length: usize, limits: &RequestLimits) -> Result<(), ScanExit> {
 /// The result for a request that needs `wanted` bytes in total and has `have`.
 #[cold]
 fn incomplete(wanted: usize, have: usize) -> ScanExit {
-    if wanted > limits::REQUEST_MAX_BYTES {
+    if wanted > REQUEST_MAX_BYTES {
         return Scan::Error(ProtocolError::TooBigRequest);
     }
     Scan::Incomplete {
@@ -433,7 +437,8 @@ fn incomplete(wanted: usize, have: usize) -> ScanExit {
 mod tests {
     use super::{RequestLimits, Scan, Scanner};
     use crate::error::ProtocolError;
-    use larder_base::limits;
+    use crate::limits::ARGS_RETAINED_MAX;
+    use larder_base::limits::INLINE_MAX;
     use proptest::prelude::{Strategy, any, prop_assert_eq, proptest};
     use redis_protocol::resp2::decode::decode;
     use redis_protocol::resp2::types::OwnedFrame;
@@ -498,7 +503,7 @@ mod tests {
 
     #[test]
     fn invalid_input_is_rejected_with_redis_texts() {
-        let long = "1".repeat(limits::INLINE_MAX + 1);
+        let long = "1".repeat(INLINE_MAX + 1);
         let cases: &[(String, &str)] = &[
             ("*abc\r\n".into(), "invalid multibulk length"),
             ("*3000000000\r\n".into(), "invalid multibulk length"),
@@ -575,10 +580,10 @@ mod tests {
         let mut scanner = Scanner::new();
         scanner.scan(b"*1000000\r\n", &LIMITS);
         assert_eq!(scanner.ranges.capacity(), 0);
-        let giant = encode(&[vec![b"x".to_vec(); 10 * limits::ARGS_RETAINED_MAX]]);
+        let giant = encode(&[vec![b"x".to_vec(); 10 * ARGS_RETAINED_MAX]]);
         let mut scanner = Scanner::new();
         scanner.scan(&giant, &LIMITS);
-        assert_eq!(scanner.args(&giant).len(), 10 * limits::ARGS_RETAINED_MAX);
+        assert_eq!(scanner.args(&giant).len(), 10 * ARGS_RETAINED_MAX);
         scanner.release_excess();
         assert_eq!(scanner.ranges.capacity(), 0);
         let (first, rest) = giant.split_at(giant.len() / 2);
@@ -593,7 +598,7 @@ mod tests {
                 consumed_bytes: giant.len()
             }
         );
-        assert_eq!(scanner.args(&giant).len(), 10 * limits::ARGS_RETAINED_MAX);
+        assert_eq!(scanner.args(&giant).len(), 10 * ARGS_RETAINED_MAX);
         let inline = [&[b'x'; 60_000][..], b"\r\n"].concat();
         assert_eq!(
             scanner.scan(&inline, &LIMITS),

@@ -19,6 +19,7 @@
 
 mod balance;
 mod connection;
+mod limits;
 pub mod net;
 mod pubsub_delivery;
 mod replacement;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use tokio::task::yield_now;
 
 use crate::connection::scratch::WorkerContext;
-use larder_base::limits::{PUBSUB_DELIVERY_MESSAGES, PUBSUB_DELIVERY_SUBSCRIBERS};
+use crate::limits::{PUBSUB_DELIVERY_MESSAGES, PUBSUB_DELIVERY_SUBSCRIBERS};
 use larder_hub::Hub;
 use larder_hub::clients::flag;
 use larder_hub::pubsub::forward::{Records, Scope};

@@ -28,6 +28,9 @@ use crate::balance::Balancer;
 use crate::connection::Connection;
 use crate::connection::scratch::{ClientGuard, WorkerContext};
 use crate::connection::transfer::{ConnectionSlot, ConnectionTask};
+use crate::limits::{
+    CLIENT_CHECK_PERIOD_MS, CLIENT_CHECK_SLICES, CLOSE_LINGER, WAKE_BATCH, YIELDS_PER_TICK,
+};
 use crate::net::listener::{Handoff, HandoffOrigin};
 use crate::net::socket::ClientSocket;
 use crate::pubsub_delivery;
@@ -35,9 +38,6 @@ use crate::replacement::InheritedState;
 use crate::threads::Threads;
 use crate::timer::Rest;
 use larder_base::clock::UnixTime;
-use larder_base::limits::{
-    CLIENT_CHECK_PERIOD_MS, CLIENT_CHECK_SLICES, CLOSE_LINGER, WAKE_BATCH, YIELDS_PER_TICK,
-};
 use larder_base::lock::Mutex;
 use larder_command::core::context::WorkerLocal;
 use larder_command::scripting;

@@ -482,8 +482,8 @@ mod tests {
     use super::*;
     use crate::attributes::{AttributesBuf, CacheTag, TAG_BYTES_MAX};
     use crate::db::{Db, ExpiryUpdate, NewString};
-    use crate::eviction::policy::Policy;
     use crate::key::ShardMap;
+    use larder_cache_policy::eviction_policy::Policy;
 
     const ORIGIN_MS: u64 = 1_799_999_000_000;
 

@@ -156,9 +156,9 @@ mod tests {
 
     use super::{HOUSEKEEPING_NS, MaintenanceLoop, REST_MS, TICK_NS, TICKS_PER_REST};
     use crate::db::{ExpiryUpdate, NewString};
-    use crate::eviction::policy::Policy;
     use crate::key::ShardMap;
     use crate::keyspace::Keyspace;
+    use larder_cache_policy::eviction_policy::Policy;
 
     const NOW_MS: u64 = 1_800_000_000_000;
 

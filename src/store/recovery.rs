@@ -74,9 +74,9 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use crate::db::{ExpiryUpdate, NewString};
-    use crate::eviction::policy::Policy;
     use crate::key::ShardMap;
     use crate::keyspace::Keyspace;
+    use larder_cache_policy::eviction_policy::Policy;
 
     const NOW_MS: u64 = 1_800_000_000_000;
     const DBS: usize = 2;

@@ -7,7 +7,6 @@ use super::db::Db;
 use super::key::ShardMap;
 use crate::compression::shared::ShardCompression;
 use crate::eviction::clock::SharedClock;
-use crate::eviction::policy::Policy;
 use crate::eviction::report_tree::DbReports;
 use crate::memory::defrag::Defragmenter;
 use crate::memory::object::Object;
@@ -16,8 +15,9 @@ use crate::memory::stats::{MemoryUsage, RemovalStats};
 use crate::transfer::changeset::ChangesetNumber;
 use larder_base::limits::DATABASES_MAX;
 use larder_base::rng::Rng;
-use larder_base::rules::lookup::RuleSet;
 use larder_base::slot::Slot;
+use larder_cache_policy::eviction_policy::Policy;
+use larder_cache_policy::prefix_rules::lookup::RuleSet;
 
 /// A number for the only database that a shard of a cluster node has. Every number names it there.
 pub const ONLY_DB: usize = 0;

@@ -16,12 +16,12 @@ use super::keyspace::Keyspace;
 use super::keyspace::guard::ShardGuard;
 use super::local_slot::LocalSlot;
 use crate::compression::Mode;
-use crate::eviction::policy::Policy;
 use crate::eviction::tests::evict_one;
 use crate::eviction::victims::{EvictionSlice, Evictor};
 use crate::expiry::active::ActiveExpiry;
 use crate::memory::defrag::Defragmenter;
 use larder_base::rng::Rng;
+use larder_cache_policy::eviction_policy::Policy;
 
 const DBS: u64 = 3;
 const POLICIES: [Policy; 8] = [

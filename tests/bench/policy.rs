@@ -15,8 +15,8 @@ use std::collections::{HashMap, VecDeque};
 use std::process::ExitCode;
 
 use larder::base::clock::thread_cpu_ns;
+use larder::cache_policy::eviction_policy::Policy;
 use larder::store::db::{ExpiryUpdate, NewString};
-use larder::store::eviction::policy::Policy;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::Keyspace;
 

@@ -1,6 +1,6 @@
 //! PREFIX SET, DEL and LIST, and the effects of rules on a single server.
 
-use larder::base::rules::definition::RULES_MAX;
+use larder::cache_policy::prefix_rules::definition::RULES_MAX;
 
 use support::client::Client;
 use support::documents::noise;

@@ -8,8 +8,8 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use larder::base::rng::Rng;
+use larder::cache_policy::eviction_policy::Policy;
 use larder::store::db::{ExpiryUpdate, NewString};
-use larder::store::eviction::policy::Policy;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::{Keyspace, OutOfMemory, PendingWork};
 use support::server::{Server, wait_until};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use larder_base::rules::definition::RuleDefinitions;
+use larder_cache_policy::prefix_rules::definition::RuleDefinitions;
 use larder_command::cache::rule_sources;
 use larder_peer::node::Node;
 

@@ -11,10 +11,10 @@ use super::stopped::StoppedCopies;
 use super::{Absence, ChangeError, Member, MembershipState, SlotTable};
 use crate::id::{ClusterId, NodeId, NodeProcess};
 use crate::placement::NO_OWNER;
-use larder_base::budget::MISSING_NODE_WAIT;
 use larder_base::clock::UnixTime;
 use larder_base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
 use larder_base::sort::ColdSort;
+use larder_cache_policy::memory_budget::MISSING_NODE_WAIT;
 
 /// Absent members that the table lists after their wait. It forgets the oldest first.
 const ABSENT_MAX: usize = 32;

@@ -19,7 +19,6 @@ use crate::data::keyspace;
 use crate::dispatch::{redact, restrictions};
 use crate::pubsub;
 use crate::transaction;
-use larder_base::limits::LABEL_MAX_BYTES;
 use larder_base::num::parse_i64;
 use larder_base::wait::Wait;
 use larder_hub::clients::{Client, flag};
@@ -30,6 +29,8 @@ use larder_resp::reply::Proto;
 use larder_resp::reply_schema::Schema;
 use std::sync::Arc;
 
+/// Longest name of a client or of its library.
+const LABEL_MAX_BYTES: usize = 4096;
 /// Flags of commands that are allowed in every state of a connection.
 const ALWAYS: Flags = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY;
 

@@ -6,7 +6,7 @@
 
 use crate::core::context::Cx;
 use larder_base::clock::millis;
-use larder_base::rules::lookup::Rule;
+use larder_cache_policy::prefix_rules::lookup::Rule;
 use larder_hub::cache::key_shapes::{KeyAt, WAIT_MAX};
 use larder_resp::args::Args;
 use larder_store::db::Db;

@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 
 use crate::acl::check::key_reader;
 use crate::core::context::Cx;
-use larder_base::rules::counts::{RuleCounts, cost_percentile_ms};
-use larder_base::rules::definition::RuleScope;
-use larder_base::rules::lookup::RuleSet;
+use larder_cache_policy::prefix_rules::counts::{RuleCounts, cost_percentile_ms};
+use larder_cache_policy::prefix_rules::definition::RuleScope;
+use larder_cache_policy::prefix_rules::lookup::RuleSet;
 use larder_hub::cache::key_shapes::PrefixWaits;
 use larder_hub::stats::top::Name;
 use larder_hub::stats::usage::prefix_of;

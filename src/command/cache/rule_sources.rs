@@ -12,7 +12,9 @@ use tracing::error;
 use crate::agreed::{self, RULES};
 use crate::core::context::Cx;
 use larder_base::file::{self, FILE_MODE};
-use larder_base::rules::definition::{self, RuleDefinitions, RuleOptions, RuleScope};
+use larder_cache_policy::prefix_rules::definition::{
+    self, RuleDefinitions, RuleOptions, RuleScope,
+};
 use larder_cluster::slot_table::{SlotTable, TableVersion};
 use larder_config::Config;
 use larder_hub::Hub;

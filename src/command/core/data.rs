@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 
 use crate::core::hot_keys::HotKeys;
 use crate::core::locked_shards::{LockedShards, ShardLock};
-use larder_base::rules::lookup::Rule;
 use larder_base::slot::Slot;
+use larder_cache_policy::prefix_rules::lookup::Rule;
 use larder_hub::cache::rules::RuleReader;
 use larder_hub::clients::blocked::BlockedKey;
 use larder_hub::pubsub::keyspace_events::{EventClass, KeyspaceEvent};
@@ -562,7 +562,7 @@ mod tests {
     use std::time::Duration;
 
     use super::{Data, PrefetchTarget, ShardSet};
-    use larder_store::eviction::policy::Policy;
+    use larder_cache_policy::eviction_policy::Policy;
     use larder_store::key::ShardMap;
     use larder_store::keyspace::Keyspace;
 

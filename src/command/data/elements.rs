@@ -9,7 +9,6 @@ use crate::core::context::Cx;
 use crate::core::options::Options;
 use crate::dispatch::route::{self, AdmitError};
 use larder_base::glob;
-use larder_base::limits::{PATTERN_MAX_BYTES, REPEATS_MAX};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -19,6 +18,11 @@ use larder_store::value::ValueType;
 use larder_store::value::hash_table::{CURSOR_BITS, element_hash};
 use larder_store::value::listpack::Element;
 
+/// Most mentions of one key in a command that reads its whole value for each. Also the most GET
+/// options of SORT.
+pub(crate) const REPEATS_MAX: usize = 128;
+/// Longest glob pattern of a client. Matching takes time in proportion to it, for each name.
+const PATTERN_MAX_BYTES: usize = 4096;
 /// Elements that a scan step visits without COUNT, as in Redis.
 const COUNT_DEFAULT: usize = 10;
 /// Bits of a cursor's tag: all that are left of those which clients keep that store numbers as

@@ -1,4 +1,4 @@
-//! Asks the ledger whether it has [room](larder_base::budget::Budget::room_for_write) for a write,
+//! Asks the ledger whether it has [room](larder_cache_policy::memory_budget::Budget::room_for_write) for a write,
 //! and adds up the writes of a transaction or script.
 //!
 //! A handler calls [`check`] or [`make_room`] before it changes anything, if its result may be
@@ -14,8 +14,8 @@ use crate::core::registry::Command;
 use crate::core::spec::CommandGroup;
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::dispatch::locks;
-use larder_base::budget::{Budget, SMALL_WRITE_BYTES};
 use larder_base::limits::READ_BYTES;
+use larder_cache_policy::memory_budget::{Budget, SMALL_WRITE_BYTES};
 use larder_hub::Hub;
 use larder_resp::args::Args;
 use larder_resp::error::Error;

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::io;
 
-use larder_base::limits::{GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES};
+use crate::limits::{GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES};
 use larder_command::core::link::REPLY_TOO_LARGE;
 use larder_resp::reply_framing::ReplyFramer;
 

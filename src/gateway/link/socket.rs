@@ -9,7 +9,8 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-use larder_base::limits::{GATEWAY_READ_BYTES, PEER_READ_BYTES};
+use crate::limits::GATEWAY_READ_BYTES;
+use larder_base::limits::PEER_READ_BYTES;
 use larder_cluster::id::NodeProcess;
 use larder_hub::cluster::links::{Link, LinkCipher};
 use larder_net::transport::Transport;

@@ -30,6 +30,9 @@ use tokio::time::{Sleep, sleep};
 use crate::account::Account;
 use crate::call::ReplyNotifier;
 use crate::context::GatewayContext;
+use crate::limits::{
+    GATEWAY_PENDING_MAX, GATEWAY_PENDING_MIN, GATEWAY_REPLY_ROOM_BYTES, GATEWAY_RETRY,
+};
 use crate::link::Caller;
 use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 use crate::pipeline::fills::FillPoll;
@@ -42,10 +45,7 @@ use crate::pool::Watcher;
 use crate::remote_blocking::{DedicatedUpstream, RemoteBlock};
 use crate::transfer;
 use crate::upstream::Upstream;
-use larder_base::limits::{
-    BACKPRESSURE_MAX_BYTES, GATEWAY_PENDING_MAX, GATEWAY_PENDING_MIN, GATEWAY_REPLY_ROOM_BYTES,
-    GATEWAY_RETRY,
-};
+use larder_base::limits::BACKPRESSURE_MAX_BYTES;
 use larder_base::slot::Slot;
 use larder_cluster::gateway_order::{LinkId, PartId, Scope};
 use larder_cluster::slot_set::SlotSet;

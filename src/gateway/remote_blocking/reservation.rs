@@ -16,13 +16,13 @@ use tracing::warn;
 
 use crate::account::Account;
 use crate::call::{CallOutcome, ReplyNotifier};
+use crate::limits::GATEWAY_TICK;
 use crate::link::encode_request;
 use crate::plan::read_bulk;
 use crate::pool::UpstreamPool;
 use crate::transfer::upstream_key;
 use crate::upstream::Purpose;
 use larder_base::clock::UnixTime;
-use larder_base::limits::GATEWAY_TICK;
 use larder_base::slot::Slot;
 use larder_command::core::link::{RESERVED, Reservation};
 use larder_command::core::registry::Command;

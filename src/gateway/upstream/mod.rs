@@ -40,15 +40,16 @@ use tokio::task::spawn_local;
 
 use crate::account::PartReply;
 use crate::call::{CallOutcome, ReplyNotifier, UpstreamCall};
+use crate::limits::{
+    GATEWAY_IDLE, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT, GATEWAY_RETRY,
+    GATEWAY_SCRIPT_SLOW, GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_SILENCE, GATEWAY_SYNCED_SCRIPTS_MAX,
+    GATEWAY_UPSTREAM_REQUESTS,
+};
 use crate::link::reply_buffer::ReplyBuffer;
 use crate::link::socket::LinkSocket;
 use crate::link::{Caller, encode_message, encode_request, unexpected};
 use larder_base::clock::MonoTime;
-use larder_base::limits::{
-    GATEWAY_IDLE, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT, GATEWAY_RETRY,
-    GATEWAY_SCRIPT_SLOW, GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_SILENCE, GATEWAY_SYNCED_SCRIPTS_MAX,
-    GATEWAY_UPSTREAM_REQUESTS, SHARED_REPLY_MIN, WRITE_SLICES, YIELD_AFTER_READS,
-};
+use larder_base::limits::{SHARED_REPLY_MIN, WRITE_SLICES, YIELD_AFTER_READS};
 use larder_cluster::gateway_order::LinkId;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_table::Member;

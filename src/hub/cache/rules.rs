@@ -10,10 +10,10 @@ use tracing::warn;
 
 use larder_base::lock::{Mutex, RwLock};
 use larder_base::rng::Rng;
-use larder_base::rules::counts::RuleCounts;
-use larder_base::rules::definition::{RuleDefinitions, RuleScope};
-use larder_base::rules::lookup::{Rule, RuleSet};
-use larder_base::rules::stats::RuleStats;
+use larder_cache_policy::prefix_rules::counts::RuleCounts;
+use larder_cache_policy::prefix_rules::definition::{RuleDefinitions, RuleScope};
+use larder_cache_policy::prefix_rules::lookup::{Rule, RuleSet};
+use larder_cache_policy::prefix_rules::stats::RuleStats;
 use larder_cluster::slot_table::TableVersion;
 use larder_store::keyspace::Keyspace;
 

@@ -11,11 +11,17 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use larder_base::clock::UnixTime;
-use larder_base::limits::{
-    OUTBOX_RETAINED_FRAMES, OUTBOX_WAKE_BYTES, OUTPUT_UNCOUNTED_BYTES, SHARED_REPLY_MIN,
-};
+use larder_base::limits::SHARED_REPLY_MIN;
 use larder_base::lock::Mutex;
 use larder_config::types;
+
+/// Unsent bytes that `client-output-buffer-limit` does not count: the size of Redis's static reply
+/// buffer. So an operator can undo a limit that is too low.
+pub(crate) const OUTPUT_UNCOUNTED_BYTES: u64 = 16 * 1024;
+/// Capacity in frames that a client's empty outbox keeps.
+const OUTBOX_RETAINED_FRAMES: usize = 16;
+/// Outbox size that wakes the owning connection at once.
+const OUTBOX_WAKE_BYTES: usize = 16 * 1024;
 
 /// An output buffer limit: exceeded above `hard_bytes`, or after `soft_period` above `soft_bytes`.
 /// 0 disables a limit.
@@ -196,10 +202,10 @@ impl Outbox {
 mod tests {
     use std::time::Duration;
 
+    use super::OUTBOX_RETAINED_FRAMES;
     use super::{EnqueueOutcome, Outbox, OutputBufferLimit};
     use bytes::Bytes;
     use larder_base::clock::UnixTime;
-    use larder_base::limits::OUTBOX_RETAINED_FRAMES;
 
     const NO_LIMIT: OutputBufferLimit = OutputBufferLimit {
         hard_bytes: 0,

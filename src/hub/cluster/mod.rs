@@ -37,7 +37,6 @@ use crate::cluster::outages::Outages;
 use crate::cluster::settings::Submissions;
 use crate::stats::histogram::{Distribution, Histogram};
 use larder_base::clock::UnixTime;
-use larder_base::limits::ADMIN_REQUESTS_MAX;
 use larder_base::lock::{Mutex, RwLock};
 use larder_base::slot::Slot;
 use larder_cluster::forecast::{Awaited, CopyProgress, NodeMemory, NodeSize};
@@ -48,6 +47,9 @@ use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::settings::SettingChanges;
 use larder_cluster::slot_table::{ChangeError, MembershipState};
 use larder_store::keyspace::Keyspace;
+
+/// Queued administrative requests to the cluster.
+const ADMIN_REQUESTS_MAX: usize = 16;
 
 /// State of a node in its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -26,8 +26,8 @@ use crate::Hub;
 use crate::clients::memory::Part;
 use crate::clients::{Client, flag};
 use crate::events::action::Cause;
-use larder_base::budget::Budget;
 use larder_base::limits::READ_BYTES;
+use larder_cache_policy::memory_budget::Budget;
 use larder_config::Config;
 use larder_config::buffer_limits::{ClientsLimit, ScriptsLimit};
 

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use crate::Hub;
-use larder_base::budget::{Holding, LEAST_GRANT_DIVISOR, Situation};
+use larder_cache_policy::memory_budget::{Holding, LEAST_GRANT_DIVISOR, Situation};
 use larder_cluster::id::NodeId;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;

@@ -17,9 +17,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::memory::allocator::{self, UncachedThread};
-use larder_base::budget::{Budget, WASTE_MIN_BYTES, WASTE_SHARE};
 use larder_base::lock::Mutex;
 use larder_base::os::{OS, OperatingSystem};
+use larder_cache_policy::memory_budget::{Budget, WASTE_MIN_BYTES, WASTE_SHARE};
 use larder_store::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use larder_store::memory::relocation::{RelocationPass, STEP_BYTES};
 

@@ -41,11 +41,14 @@ use crate::pubsub::channels::{Channels, SubscriberSet, SubscriptionTable};
 use crate::pubsub::event_demand::EventDemand;
 use crate::pubsub::forward::ForwardQueues;
 use larder_base::clock::UnixTime;
-use larder_base::limits::{SHARED_REPLY_MIN, WAKE_DIRECT_MAX};
+use larder_base::limits::SHARED_REPLY_MIN;
 use larder_base::lock::Mutex;
 use larder_base::slot::{Slot, slot_of};
 use larder_config::types::OutputLimits;
 use patterns::Patterns;
+
+/// Subscribers of a message that are woken at once. A task of their worker wakes the others.
+const WAKE_DIRECT_MAX: usize = 8;
 
 /// Kind of a subscription. The number is the index into [`Client::subscriptions`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use proptest::prelude::{Just, ProptestConfig, Strategy, prop_assert_eq, prop_oneof, proptest};
 
 use super::{PubSub, SubscriptionKind, patterns};
+use crate::clients::outbox::OUTPUT_UNCOUNTED_BYTES;
 use crate::clients::{Client, Clients, NewClient, flag};
 use larder_base::clock::UnixTime;
 use larder_base::glob;
-use larder_base::limits::{OUTPUT_UNCOUNTED_BYTES, SHARED_REPLY_MIN};
+use larder_base::limits::SHARED_REPLY_MIN;
 use larder_base::slot::slot_of;
 use larder_config::types::{OutputLimit, OutputLimits};
 

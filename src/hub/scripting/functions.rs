@@ -15,10 +15,11 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use ahash::RandomState;
 use serde::{Deserialize, Serialize};
 
-use larder_base::limits::LIBRARIES_MAX_BYTES;
 use larder_base::lock::Mutex;
 use larder_script::functions::flags::ScriptFlags;
 
+/// Total size of all function libraries.
+const LIBRARIES_MAX_BYTES: usize = 64 * 1024 * 1024;
 /// Estimated memory of a library or function without its texts.
 const ENTRY_BYTES: usize = 128;
 /// Number of library names that [`ForeignChanges`] remembers.

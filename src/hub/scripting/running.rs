@@ -15,12 +15,15 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use crate::clients::blocked::Waiter;
 use larder_base::clock::MonoTime;
-use larder_base::limits::OFFLOADED_SCRIPTS_MAX;
 use larder_base::lock::Mutex;
 use larder_resp::error::Error;
 use larder_store::key::ShardMap;
 use larder_store::keyspace::Keyspace;
 use larder_store::shard_set::{AtomicShardSet, ShardSet};
+
+/// Requests with scripts queued for the thread that runs long ones. Further requests are retried
+/// later.
+const OFFLOADED_SCRIPTS_MAX: usize = 4096;
 
 /// Kind of a script; it decides between SCRIPT KILL and FUNCTION KILL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -282,8 +285,8 @@ fn busy_error_for(kind: ScriptKind) -> Error {
 mod tests {
     use super::{RunningScript, RunningScripts, ScriptKind};
     use larder_base::clock::MonoTime;
+    use larder_cache_policy::eviction_policy::Policy;
     use larder_resp::error::Error;
-    use larder_store::eviction::policy::Policy;
     use larder_store::key::ShardMap;
     use larder_store::keyspace::Keyspace;
     use larder_store::shard_set::ShardSet;

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use larder_base::rules::counts::RuleCounts;
+use larder_cache_policy::prefix_rules::counts::RuleCounts;
 use larder_hub::stats::histogram::Distribution;
 
 /// Bucket bounds of duration histograms, as powers of two of a microsecond: each one up to 1 s,

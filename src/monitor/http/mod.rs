@@ -47,15 +47,21 @@ use crate::http::access::PageAccess;
 use crate::http::viewer::{HttpPeer, Refusal, Viewer};
 use crate::page;
 use crate::readiness::{NotReady, readiness};
-use larder_base::limits::{
-    ACCEPT_BACKOFF_MS, HTTP_BACKLOG, HTTP_CONNECTION_MAX_MS, HTTP_CONNECTIONS_MAX,
-    HTTP_HEADER_MAX_BYTES, HTTP_HEADERS_MAX,
-};
+use larder_base::limits::{ACCEPT_BACKOFF_MS, HTTP_CONNECTIONS_MAX};
 use larder_config::Config;
 use larder_config::tls::TlsConfigs;
 use larder_hub::Hub;
 use larder_hub::security::admission::Admission;
 use larder_server::net::listener::{self, BoundListener};
+
+/// Backlog of the HTTP port.
+const HTTP_BACKLOG: i32 = 128;
+/// Longest request line and headers of an HTTP request.
+const HTTP_HEADER_MAX_BYTES: usize = 16 * 1024;
+/// Most header lines of an HTTP request.
+const HTTP_HEADERS_MAX: usize = 64;
+/// Longest lifetime of an HTTP connection.
+const HTTP_CONNECTION_MAX_MS: u64 = 30_000;
 
 /// Renders the metrics. Called for each request to `/metrics`, one at a time.
 type MetricsRenderer = Arc<dyn Fn() -> String + Send + Sync>;

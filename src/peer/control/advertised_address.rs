@@ -14,13 +14,13 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 use crate::gossip::seeds::{self, Seeds};
+use crate::limits::{
+    ADVERTISED_ADDRESS_CHECK, ADVERTISED_ADDRESS_PEERS_MAX, ADVERTISED_ADDRESS_START,
+};
 use crate::node::Node;
 use crate::tick;
 use crate::transport::net::Net;
 use larder_base::clock::BootTime;
-use larder_base::limits::{
-    ADVERTISED_ADDRESS_CHECK, ADVERTISED_ADDRESS_PEERS_MAX, ADVERTISED_ADDRESS_START,
-};
 use larder_cluster::bootstrap::seeds::ResolvedSeed;
 
 /// Reserved for documentation (RFC 5737 and RFC 3849), so no host has them. Their routes are the

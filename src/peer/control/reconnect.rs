@@ -8,9 +8,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::gossip::membership::MembershipView;
+use crate::limits::GOSSIP_RECONNECTS_MAX;
 use crate::node::Node;
 use crate::tick;
-use larder_base::limits::{GOSSIP_RECONNECTS_MAX, GOSSIP_SEED_PERIOD};
+use larder_base::limits::GOSSIP_SEED_PERIOD;
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_table::SlotTable;
 

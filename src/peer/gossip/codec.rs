@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
 
-use larder_base::limits::{CLUSTER_NODES_MAX, GOSSIP_BLOCKS_MAX, GOSSIP_MESSAGE_MAX_BYTES};
+use crate::limits::{GOSSIP_BLOCKS_MAX, GOSSIP_MESSAGE_MAX_BYTES};
+use larder_base::limits::CLUSTER_NODES_MAX;
 
 /// First byte of a gossip message. Other messages on the same connections have another one.
 pub const GOSSIP_TAG: u8 = b'G';

@@ -28,14 +28,14 @@ use tracing::{error, warn};
 use crate::gossip::codec::{self, GOSSIP_TAG, ID_PREFIX_DIGITS};
 use crate::gossip::metadata::{self, MetadataError, NodeMetadata, PeerMetadata};
 use crate::gossip::seeds::{self, Seeds};
+use crate::limits::{
+    GOSSIP_DEAD_RETENTION, GOSSIP_FULL_NODES, GOSSIP_INBOX_MAX, GOSSIP_PERIOD, GOSSIP_SEEDS_TRIED,
+};
 use crate::tick;
 use crate::transport::frame::PeerHello;
 use crate::transport::peer_error::PeerError;
 use crate::transport::pool::ConnectionPool;
-use larder_base::limits::{
-    CLUSTER_NODES_MAX, GOSSIP_DEAD_RETENTION, GOSSIP_FULL_NODES, GOSSIP_INBOX_MAX, GOSSIP_PERIOD,
-    GOSSIP_SEED_PERIOD, GOSSIP_SEEDS_TRIED,
-};
+use larder_base::limits::{CLUSTER_NODES_MAX, GOSSIP_SEED_PERIOD};
 use larder_base::lock::Mutex;
 use larder_base::rng::Rng;
 use larder_base::sort::ColdSort;

@@ -14,9 +14,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use larder_base::limits::{
-    SEED_ADDRESSES_MAX, SEEDS_BACKOFF, SEEDS_JOINED, SEEDS_JOINING, SEEDS_MAX,
-};
+use crate::limits::{SEED_ADDRESSES_MAX, SEEDS_BACKOFF, SEEDS_JOINED, SEEDS_JOINING, SEEDS_MAX};
 use larder_cluster::bootstrap::seeds::ResolvedSeed;
 
 /// The seeds with their current addresses, in the order of the configuration.

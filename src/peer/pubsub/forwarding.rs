@@ -17,13 +17,13 @@ use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use super::state::{DedupFilter, PeerQueues};
+use crate::limits::{
+    PUBSUB_COALESCE, PUBSUB_COALESCE_AFTER, PUBSUB_PEER_QUEUE_BYTES, PUBSUB_PEER_QUEUE_MAX,
+};
 use crate::node::Node;
 use crate::rpc::client::RpcClient;
 use crate::rpc::message::{self, RpcRequest};
 use crate::transport::frame::PeerHello;
-use larder_base::limits::{
-    PUBSUB_COALESCE, PUBSUB_COALESCE_AFTER, PUBSUB_PEER_QUEUE_BYTES, PUBSUB_PEER_QUEUE_MAX,
-};
 use larder_cluster::id::NodeId;
 use larder_hub::Hub;
 use larder_hub::pubsub::forward::{Batch, ForwardCounts, Scope};

@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
+use crate::limits::PUBSUB_PEER_QUEUE_BYTES;
 use crate::rpc::message::DemandNotice;
 use crate::transport::frame::PeerHello;
-use larder_base::limits::{CLUSTER_NODES_MAX, PUBSUB_PEER_QUEUE_BYTES};
+use larder_base::limits::CLUSTER_NODES_MAX;
 use larder_base::lock::Mutex;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_table::{Member, SlotTable};

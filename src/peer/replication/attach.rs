@@ -8,13 +8,13 @@ use futures_util::future::try_join_all;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use crate::limits::GATEWAY_DIALS_MAX;
 use crate::node::Node;
 use crate::replication::primary::Reach;
 use crate::rpc::client::RpcError;
 use crate::rpc::message::{RpcRequest, RpcResponse};
 use crate::transport::pool::LinkError;
 use larder_base::clock::MonoTime;
-use larder_base::limits::GATEWAY_DIALS_MAX;
 use larder_cluster::id::{NodeProcess, Occupant};
 use larder_store::compression::DictionaryName;
 

@@ -243,7 +243,7 @@ mod tests {
     use std::thread;
 
     use super::*;
-    use larder_store::eviction::policy::Policy;
+    use larder_cache_policy::eviction_policy::Policy;
     use larder_store::key::ShardMap;
 
     #[test]

@@ -9,8 +9,8 @@
 //! The delay begins with the first refusal of each shortage. In a rolling restart, the refusals for
 //! one node must not count for the next.
 
-use larder_base::budget::COPY_WAIT;
 use larder_base::clock::MonoTime;
+use larder_cache_policy::memory_budget::COPY_WAIT;
 use larder_cluster::slot_table::SlotTable;
 
 /// The state of the delay; see the module.

@@ -2,8 +2,8 @@
 //!
 //! A connection is registered from its handshake until its task ends. Unsent bytes cost a few
 //! relaxed stores for each message and never a wait. The limits of the pool bound the registry:
-//! [`PEER_OUTBOUND_MAX`](larder_base::limits::PEER_OUTBOUND_MAX) and
-//! [`PEER_INBOUND_MAX`](larder_base::limits::PEER_INBOUND_MAX).
+//! [`PEER_OUTBOUND_MAX`](crate::limits::PEER_OUTBOUND_MAX) and
+//! [`PEER_INBOUND_MAX`](crate::limits::PEER_INBOUND_MAX).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Semaphore;
 
 use super::frame::LinkClass;
+use crate::limits::PEER_QUEUE_BYTES;
 use larder_base::clock::UnixTime;
-use larder_base::limits::PEER_QUEUE_BYTES;
 use larder_base::lock::Mutex;
 use larder_cluster::id::NodeId;
 

@@ -15,12 +15,10 @@ use std::net::SocketAddr;
 use blake2::{Blake2s256, Digest};
 use serde::{Deserialize, Serialize};
 
+use crate::limits::{PEER_BULK_MAX_BYTES, PEER_HELLO_MAX_BYTES, PEER_REPLICATION_MAX_BYTES};
 use crate::transport::peer_error::PeerError;
 use larder_base::format::FormatLevels;
-use larder_base::limits::{
-    PEER_BULK_MAX_BYTES, PEER_CONTROL_MAX_BYTES, PEER_HELLO_MAX_BYTES, PEER_PUBLISH_MAX_BYTES,
-    PEER_REPLICATION_MAX_BYTES,
-};
+use larder_base::limits::{PEER_CONTROL_MAX_BYTES, PEER_PUBLISH_MAX_BYTES};
 use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
 
 /// Version of the greeting and the handshake. All later messages have
@@ -301,7 +299,8 @@ impl Reassembler {
 #[cfg(test)]
 mod tests {
     use super::{FormatLevels, LinkClass, PeerHello};
-    use larder_base::limits::{CLUSTER_NAME_MAX_BYTES, PEER_HELLO_MAX_BYTES};
+    use crate::limits::PEER_HELLO_MAX_BYTES;
+    use larder_base::limits::CLUSTER_NAME_MAX_BYTES;
     use larder_cluster::id::{ClusterId, NodeId};
 
     #[test]

@@ -28,7 +28,7 @@ use super::noise::{
 use super::outbound;
 use super::peer_error::PeerError;
 use super::shared::PoolState;
-use larder_base::limits::{GATEWAY_DIALS_MAX, PEER_HANDSHAKE};
+use crate::limits::{GATEWAY_DIALS_MAX, PEER_HANDSHAKE};
 use larder_cluster::id::NodeProcess;
 use larder_hub::cluster::links::{DialRequest, Link, LinkCipher};
 

@@ -23,6 +23,10 @@ use tracing::{debug, error, warn};
 use super::frame::{IDENTIFY_PORT, LinkClass, MessageKind, PeerHello, WireMessage};
 use super::gateway::into_link;
 use super::net::{AsyncSocket, PeerListener};
+use crate::limits::{
+    PEER_HANDSHAKE, PEER_HANDSHAKES_MAX, PEER_INBOUND_IDLE, PEER_INBOUND_MAX, PEER_INFLIGHT_BYTES,
+    PEER_INFLIGHT_MIN_BYTES, PEER_PROBE_AFTER, PEER_QUEUE_MAX,
+};
 use crate::transport::connections::{PeerConnection, QueuedBytes, UnsentBytes};
 use crate::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
 use crate::transport::peer_error::PeerError;
@@ -30,10 +34,7 @@ use crate::transport::shared::{Identity, InboundKey, PoolState, RequestHandler, 
 use crate::transport::stream_link::StreamLink;
 use crate::transport::threads::run_on;
 use larder_base::clock::Clock;
-use larder_base::limits::{
-    PEER_BACKOFF, PEER_HANDSHAKE, PEER_HANDSHAKES_MAX, PEER_INBOUND_IDLE, PEER_INBOUND_MAX,
-    PEER_INFLIGHT_BYTES, PEER_INFLIGHT_MIN_BYTES, PEER_PROBE_AFTER, PEER_QUEUE_MAX,
-};
+use larder_base::limits::PEER_BACKOFF;
 use larder_hub::cluster::links::Link;
 use larder_hub::security::admission::{Admission, Displaced};
 

@@ -13,7 +13,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-use larder_base::limits::{PEER_BACKLOG, PEER_CONNECT, PEER_KEEPALIVE, PEER_PROBE_TIMEOUT};
+use crate::limits::{PEER_BACKLOG, PEER_CONNECT, PEER_KEEPALIVE, PEER_PROBE_TIMEOUT};
 use larder_base::os::{OS, OperatingSystem};
 pub use larder_net::transport::AsyncSocket;
 use larder_net::transport::Transport;

@@ -32,10 +32,11 @@ use super::frame::{
 };
 use super::frame::{fragments, greeting};
 use super::net::{self, AsyncSocket};
+use crate::limits::{PEER_LONG_READ_BYTES, PEER_WRITE_BYTES};
 use crate::transport::connections::UnsentBytes;
 use crate::transport::peer_error::PeerError;
 use larder_base::cpu_yield::yield_cpu;
-use larder_base::limits::{PEER_LONG_READ_BYTES, PEER_READ_BYTES, PEER_WRITE_BYTES};
+use larder_base::limits::PEER_READ_BYTES;
 
 const PATTERN: &str = "Noise_NNpsk0_25519_AESGCM_BLAKE2s";
 const TAG_BYTES: usize = 16;

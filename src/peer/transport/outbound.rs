@@ -19,6 +19,9 @@ use tracing::debug;
 
 use super::frame::{IDENTIFY_PORT, LinkClass, MessageKind, PeerHello};
 use super::net::AsyncSocket;
+use crate::limits::{
+    PEER_CALLS_MAX, PEER_HANDSHAKE, PEER_IDLE, PEER_PROBE_AFTER, PEER_PROBE_TIMEOUT, PEER_TICK,
+};
 use crate::transport::connections::PeerConnection;
 use crate::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
 use crate::transport::peer_error::PeerError;
@@ -27,10 +30,7 @@ use crate::transport::shared::{
 };
 use crate::transport::stream_link::StreamLink;
 use larder_base::clock::Clock;
-use larder_base::limits::{
-    PEER_BACKOFF, PEER_CALLS_MAX, PEER_HANDSHAKE, PEER_IDLE, PEER_PROBE_AFTER, PEER_PROBE_TIMEOUT,
-    PEER_TICK,
-};
+use larder_base::limits::PEER_BACKOFF;
 use larder_base::lock::Mutex;
 use larder_cluster::id::{NodeId, NodeProcess, Occupant};
 

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tracing::warn;
 
+use crate::limits::{PEER_FAULT_RECENT, PEER_LOG_PERIOD};
 use larder_base::clock::{Clock, MonoTime};
-use larder_base::limits::{PEER_FAULT_RECENT, PEER_LOG_PERIOD};
 use larder_base::lock::Mutex;
 
 /// Reason that a connection or message of a peer was rejected.
@@ -248,8 +248,8 @@ impl PeerErrorCounters {
 #[cfg(test)]
 mod tests {
     use super::{PeerError, PeerErrorCounters};
+    use crate::limits::PEER_FAULT_RECENT;
     use larder_base::clock::{Clock, millis};
-    use larder_base::limits::PEER_FAULT_RECENT;
 
     #[test]
     fn a_misconfiguration_expires_when_it_is_no_longer_seen() {

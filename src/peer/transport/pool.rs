@@ -30,12 +30,12 @@ use super::net::{Net, PeerListener};
 use super::shared::{OutboundQueue, PoolState, QueuedMessage};
 use super::stream_link::StreamLink;
 use super::threads::NodeThreads;
+use crate::limits::{PEER_HANDSHAKE, PEER_OUTBOUND_MAX, PEER_QUEUE_BYTES, PEER_QUEUE_MAX};
 use crate::transport::connections::PeerConnectionState;
 use crate::transport::noise::{self, ClusterSecret, Secrets, Traffic};
 use crate::transport::peer_error::PeerErrorCounters;
 use crate::transport::{gateway, inbound, outbound};
 use larder_base::clock::Clock;
-use larder_base::limits::{PEER_HANDSHAKE, PEER_OUTBOUND_MAX, PEER_QUEUE_BYTES, PEER_QUEUE_MAX};
 use larder_cluster::id::{NodeId, NodeProcess, Occupant};
 use larder_hub::cluster::links::DialRequest;
 

@@ -1,7 +1,7 @@
 //! Reply writer of a connection, for RESP2 and RESP3.
 //!
 //! Small replies are copied into one reusable buffer, without an allocation in the steady state.
-//! Values of at least [`SHARED_REPLY_MIN`](limits::SHARED_REPLY_MIN) bytes are shared instead of
+//! Values of at least [`SHARED_REPLY_MIN`](larder_base::limits::SHARED_REPLY_MIN) bytes are shared instead of
 //! copied. Pending output is read as slices for a vectored write, and removed by
 //! [`Reply::advance`].
 //!
@@ -14,10 +14,11 @@
 //! [`Reply::relay`], and never by [`Reply::raw`].
 
 use crate::error::Error;
+use crate::limits::REPLY_RETAINED_BYTES;
 use crate::output::{Output, OutputMark};
 use crate::reply_framing::find_errors;
 use bytes::Bytes;
-use larder_base::limits;
+use larder_base::limits::SHARED_REPLY_MIN;
 use larder_base::num::{DoubleText, IntegerText};
 use std::fmt::{self, Write};
 use std::io::IoSlice;
@@ -144,7 +145,7 @@ impl Reply {
 
     /// Frees the capacity beyond the present output.
     pub fn shrink(&mut self) {
-        self.out.tail().shrink_to(limits::REPLY_RETAINED_BYTES);
+        self.out.tail().shrink_to(REPLY_RETAINED_BYTES);
     }
 
     /// See [`Output::lend_stored`].
@@ -292,7 +293,7 @@ impl Reply {
     }
 
     fn bulk_by(&mut self, bytes: Bytes, append: impl FnOnce(&mut Output, Bytes)) {
-        if bytes.len() < limits::SHARED_REPLY_MIN {
+        if bytes.len() < SHARED_REPLY_MIN {
             return self.bulk(&bytes);
         }
         self.header(b'$', bytes.len() as i64);
@@ -408,7 +409,7 @@ impl Reply {
 
     /// As [`Self::relay`], but shares the bytes if there are many.
     pub fn relay_owned(&mut self, encoded: Vec<u8>) {
-        if encoded.len() < limits::SHARED_REPLY_MIN {
+        if encoded.len() < SHARED_REPLY_MIN {
             return self.relay(&encoded);
         }
         let mut has_errors = false;
@@ -455,7 +456,7 @@ impl Reply {
 
     #[inline]
     fn raw_by(&mut self, encoded: Bytes, append: impl FnOnce(&mut Output, Bytes)) {
-        if encoded.len() < limits::SHARED_REPLY_MIN {
+        if encoded.len() < SHARED_REPLY_MIN {
             self.raw(&encoded);
         } else {
             append(&mut self.out, encoded);

@@ -2,8 +2,9 @@
 
 use super::{Proto, Reply, SHORT_MAX};
 use crate::error::Error;
+use crate::limits::REPLY_MOVE_MAX_BYTES;
 use bytes::Bytes;
-use larder_base::limits::{REPLY_MOVE_MAX_BYTES, SHARED_REPLY_MIN};
+use larder_base::limits::SHARED_REPLY_MIN;
 use std::io::IoSlice;
 
 fn pending(reply: &Reply) -> Vec<u8> {

@@ -21,7 +21,8 @@ use tracing::info;
 
 use super::{Connection, NextStep, TurnBudget};
 use crate::connection::scratch::Scratch;
-use larder_base::limits::{DEADLOCK_MS, READ_BYTES, UNAUTHENTICATED_OUTPUT_BYTES};
+use crate::limits::{DEADLOCK_MS, UNAUTHENTICATED_OUTPUT_BYTES};
+use larder_base::limits::READ_BYTES;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::link::REPLY_TOO_LARGE;
 use larder_config::Config;

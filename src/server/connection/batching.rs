@@ -17,7 +17,7 @@
 
 use std::cell::{Cell, Ref, RefCell};
 
-use larder_base::limits::{
+use crate::limits::{
     BATCHING_BYTES, BATCHING_REQUEST_MAX_BYTES, BATCHING_REQUESTS_MIN, BATCHING_RETRY_READS,
 };
 use larder_store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchTarget};
@@ -141,7 +141,7 @@ impl ReadBatch {
 #[cfg(test)]
 mod tests {
     use super::{BatchedInput, PrefetchTarget, ReadBatch};
-    use larder_base::limits::{BATCHING_BYTES, BATCHING_REQUEST_MAX_BYTES, BATCHING_RETRY_READS};
+    use crate::limits::{BATCHING_BYTES, BATCHING_REQUEST_MAX_BYTES, BATCHING_RETRY_READS};
 
     fn add(batch: &ReadBatch, input: &[u8]) -> Option<BatchedInput> {
         batch.add(input, |_| PrefetchTarget::NONE)

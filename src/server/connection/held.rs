@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use tracing::info;
 
-use larder_base::limits::HELD_BATCHES_MAX;
+use crate::limits::HELD_BATCHES_MAX;
 use larder_base::wait::WakeEvent;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::replicated_writes::AwaitedWrites;
@@ -177,8 +177,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::{HeldReplies, UnknownOutcome};
+    use crate::limits::HELD_BATCHES_MAX;
     use larder_base::clock::UnixTime;
-    use larder_base::limits::HELD_BATCHES_MAX;
     use larder_base::slot::Slot;
     use larder_cluster::id::NodeId;
     use larder_command::core::replicated_writes::ReplicatedWrites;

@@ -51,11 +51,10 @@ use std::task::{Context, Poll, Waker, ready};
 
 use tracing::debug;
 
+use crate::limits::{YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES};
 use crate::net::listener::ListenerKind;
 use crate::net::socket::ClientSocket;
-use larder_base::limits::{
-    READ_BYTES, WRITE_SLICES, YIELD_AFTER_READS, YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES,
-};
+use larder_base::limits::{READ_BYTES, WRITE_SLICES, YIELD_AFTER_READS};
 use larder_cluster::slot_table::ClientNetwork;
 use larder_command::acl::login;
 use larder_command::core::context::WorkerLocal;

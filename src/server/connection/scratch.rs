@@ -11,9 +11,10 @@ use bytes::Bytes;
 
 use crate::connection::batching::ReadBatch;
 use crate::connection::transfer::ConnectionSlot;
+use crate::limits::UNSUBSCRIBE_BATCH;
 use crate::replacement::WorkerThread;
 use crate::worker::WorkerConfig;
-use larder_base::limits::{READ_BYTES, UNSUBSCRIBE_BATCH};
+use larder_base::limits::READ_BYTES;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::subscriptions::Subscriptions;
 use larder_gateway::UpstreamPool;

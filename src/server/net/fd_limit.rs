@@ -8,9 +8,8 @@ use anyhow::{Context, bail};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-use larder_base::limits::{
-    DESCRIPTORS_PER_RUNTIME, DESCRIPTORS_RESERVED, GATEWAY_LINKS_MAX, HTTP_CONNECTIONS_MAX,
-};
+use crate::limits::{DESCRIPTORS_PER_RUNTIME, DESCRIPTORS_RESERVED, GATEWAY_LINKS_MAX};
+use larder_base::limits::HTTP_CONNECTIONS_MAX;
 use larder_config::Config;
 use larder_hub::Hub;
 

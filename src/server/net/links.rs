@@ -6,9 +6,9 @@ use std::os::fd::AsRawFd;
 
 use tokio::sync::mpsc;
 
+use crate::limits::GATEWAY_LINKS_MAX;
 use crate::net::listener::{Acceptor, Handoff, HandoffOrigin};
 use crate::net::socket::AcceptedSocket;
-use larder_base::limits::GATEWAY_LINKS_MAX;
 use larder_gateway::LinkSocket;
 use larder_hub::clients::{NewClient, flag, signal};
 use larder_hub::cluster::links::Link;

@@ -24,10 +24,11 @@ use tokio::time::sleep;
 use tracing::{debug, warn};
 
 use crate::connection::transfer::MovedConnection;
+use crate::limits::ADMIN_CLIENTS_MAX;
 use crate::net::socket::AcceptedSocket;
 use crate::net::tls::TlsSocket;
 use crate::worker::WorkerHandle;
-use larder_base::limits::{ACCEPT_BACKOFF_MS, ADMIN_CLIENTS_MAX};
+use larder_base::limits::ACCEPT_BACKOFF_MS;
 use larder_config::Config;
 use larder_config::types::BindAddress;
 use larder_hub::Hub;

@@ -11,8 +11,8 @@ use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
+use crate::limits::CLOSE_DISCARD_MAX;
 use crate::net::tls::{TlsSocket, tolerate_abrupt_end};
-use larder_base::limits::CLOSE_DISCARD_MAX;
 use larder_gateway::LinkSocket;
 use larder_net::transport::AsyncSocket;
 

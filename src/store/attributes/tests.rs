@@ -7,7 +7,6 @@ use super::{
 use crate::db::put::NewValue;
 use crate::db::{Db, ExpiryUpdate};
 use crate::entry::Metadata;
-use crate::eviction::policy::Policy;
 use crate::expiry::active::ActiveExpiry;
 use crate::index::purge::{PurgeStep, PurgeVisitor};
 use crate::key::{Key, ShardMap};
@@ -22,6 +21,7 @@ use crate::transfer::record::PART_BYTES;
 use crate::transfer::slots::SlotRole;
 use crate::transfer::tests::{START_MS, keyspace, migrating_slots, send_all, set};
 use larder_base::slot::slot_of;
+use larder_cache_policy::eviction_policy::Policy;
 
 const COST_MS: u16 = 70;
 const STALE_SECONDS: u32 = 60;

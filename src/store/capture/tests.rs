@@ -8,7 +8,6 @@ use crate::capture::records::RecordBuffer;
 use crate::capture::walk::{SnapshotWalk, WalkInterrupted, WalkStep};
 use crate::db::collections::EditOutcome;
 use crate::db::{Db, ExpiryUpdate, NewString};
-use crate::eviction::policy::Policy;
 use crate::key::ShardMap;
 use crate::keyspace::Keyspace;
 use crate::table::ValueBuffer;
@@ -17,6 +16,7 @@ use crate::value::digest::of_value;
 use crate::value::rdb::{self, Dialect, RdbReader, kind, opcode};
 use crate::value::set::Set;
 use larder_base::rng::Rng;
+use larder_cache_policy::eviction_policy::Policy;
 
 /// Keys of the slot under test in each of two databases. They need several steps.
 const KEYS: u64 = 6_000;

@@ -12,7 +12,7 @@ use super::schedule::Written;
 use crate::index::hash_index::KeyHash;
 use crate::value::ValueRef;
 use crate::value::hash::HashRef;
-use larder_base::rules::lookup::RuleTable;
+use larder_cache_policy::prefix_rules::lookup::RuleTable;
 
 /// Shortest value that is compressed. Shorter ones gain too little beside their key and header.
 pub(crate) const PLAIN_BYTES_MIN: usize = 64;

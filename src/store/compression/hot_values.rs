@@ -19,7 +19,7 @@ use super::codec::Dictionary;
 use super::values::CompressedValue;
 use crate::value::Collection;
 use crate::value::hash::Hash;
-use larder_base::budget::Budget;
+use larder_cache_policy::memory_budget::Budget;
 
 /// All threads together may use the margin divided by this.
 const MARGIN_DIVISOR: usize = 8;

@@ -17,7 +17,7 @@ use crate::shard_set::AtomicShardSet;
 use crate::value::compressed::Totals;
 use larder_base::crc64::continue_crc64;
 use larder_base::lock::Mutex;
-use larder_base::rules::lookup::RuleSet;
+use larder_cache_policy::prefix_rules::lookup::RuleSet;
 
 /// The compression of a keyspace; see the module.
 #[derive(Debug, Default)]

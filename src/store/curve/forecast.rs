@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::simulation::{BYTES_PER_KEY, Read, Simulation, Stored};
 use super::table::KeyId;
-use crate::eviction::policy::Policy;
+use larder_cache_policy::eviction_policy::Policy;
 
 /// The simulated multiples of `maxmemory`.
 pub const FACTORS: [f64; 7] = [0.25, 0.5, 0.75, 1.0, 1.5, 2.0, 4.0];

@@ -23,8 +23,8 @@ use crate::curve::simulation::{Read, Stored};
 use crate::curve::table::KeyId;
 use crate::db::{Db, Found};
 use crate::entry::{self, Queue};
-use crate::eviction::policy::Policy;
 use larder_base::lock::Mutex;
+use larder_cache_policy::eviction_policy::Policy;
 
 /// Memory of an entry in the eviction queue, which [`Db::entry_bytes`] leaves out.
 const LRU_BYTES: usize = 1;

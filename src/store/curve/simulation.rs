@@ -8,8 +8,8 @@
 use super::table::{KeyId, Place, TABLE_BYTES_PER_KEY, Table};
 use crate::entry::{FREQUENCY_MAX, Queue};
 use crate::eviction::ghost::GhostQueue;
-use crate::eviction::policy::Policy;
 use crate::eviction::s3fifo;
+use larder_cache_policy::eviction_policy::Policy;
 
 /// Most memory for each key of the table's capacity. Ghosts take up to 4.5 bytes while they are
 /// resized.

@@ -46,7 +46,6 @@ pub mod string_edit;
 pub use self::read::{PlainHash, ReadEntry};
 use crate::compression::compressor::Compressor;
 use crate::entry::Queue;
-use crate::eviction::policy::Policy;
 use crate::eviction::state::EvictionState;
 use crate::expiry::hash_fields::FieldExpiry;
 use crate::expiry::index::ExpiryIndex;
@@ -64,6 +63,7 @@ use crate::observe::registry::ObserverRegistry;
 pub use crate::stored_string::{PlainString, StoredString};
 use crate::table::EntryTable;
 pub use crate::value::ExpiryUpdate;
+use larder_cache_policy::eviction_policy::Policy;
 
 /// Free cells of an index that count as used. They are spread over its size classes, where no
 /// defragmentation recovers them. In a small shard they would take the whole allowance for free

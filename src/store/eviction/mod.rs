@@ -14,7 +14,6 @@
 //! A replica evicts no entry of its primary's slots: the primary does, and sends the removal.
 //!
 //! ```text
-//! policy       the maxmemory policies, which `base` defines
 //! clock        the time of accesses
 //! queue        entries in the order of rank
 //! min_tree     the least of many numbers
@@ -43,5 +42,3 @@ pub(crate) mod state;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod victims;
-
-pub use larder_base::budget::policy;

@@ -19,7 +19,7 @@ use super::state::PinnedTotal;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, UNPUBLISHED_BYTES_MAX};
 use crate::memory::reclaimer::slices_for;
 use crate::shard::Shard;
-use larder_base::rules::lookup::RuleSet;
+use larder_cache_policy::prefix_rules::lookup::RuleSet;
 
 impl Keyspace {
     /// Replaces the rules of every database. Calls must not overlap, and the caller holds no lock.
@@ -144,12 +144,12 @@ mod tests {
     use std::sync::Arc;
 
     use crate::db::{ExpiryUpdate, NewString};
-    use crate::eviction::policy::Policy;
     use crate::eviction::tests::evict_all;
     use crate::key::ShardMap;
     use crate::keyspace::Keyspace;
-    use larder_base::rules::definition::parse_lines;
-    use larder_base::rules::lookup::{Rule, RuleSet};
+    use larder_cache_policy::eviction_policy::Policy;
+    use larder_cache_policy::prefix_rules::definition::parse_lines;
+    use larder_cache_policy::prefix_rules::lookup::{Rule, RuleSet};
 
     const NOW_MS: u64 = 1_800_000_000_000;
     const KEYS: usize = 2000;

@@ -8,7 +8,6 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use super::policy::Policy;
 use super::queue::NO_RANK;
 use super::report_tree::{QUEUES, Report, ReportTree, place};
 use super::sampling::Pool;
@@ -16,6 +15,7 @@ use crate::entry::Queue;
 use crate::shard::Shard;
 use larder_base::limits::DATABASES_MAX;
 use larder_base::lock::Mutex;
+use larder_cache_policy::eviction_policy::Policy;
 
 /// What the search knows of the shards without their locks.
 #[derive(Debug)]

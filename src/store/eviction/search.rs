@@ -12,7 +12,6 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::policy::Policy;
 use super::queue::{BLOCK_CELLS, LAST_RANK, NO_RANK};
 use super::report_tree::{Choice, Report};
 use super::s3fifo;
@@ -24,6 +23,7 @@ use crate::keyspace::guard::ShardGuard;
 use crate::shard::Shard;
 use crate::shard_set::ShardSet;
 use larder_base::rng::Rng;
+use larder_cache_policy::eviction_policy::Policy;
 
 /// Chooses the index of the first report with the lowest bound, or with `rng` a random one by its
 /// size. `None` if all are empty.

@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicBool, AtomicI64};
 
 use super::clock::tick_of;
 use super::ghost::GhostQueue;
-use super::policy::Policy;
 use super::queue::{NO_RANK, Rank, RankedQueue, Verdict};
 use super::s3fifo;
 use crate::entry::{self, Queue};
@@ -19,7 +18,8 @@ use crate::index::{KeyHash, ScanPosition};
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::{Arena, Handle};
 use crate::table::EntryTable;
-use larder_base::rules::lookup::RuleTable;
+use larder_cache_policy::eviction_policy::Policy;
+use larder_cache_policy::prefix_rules::lookup::RuleTable;
 
 /// Estimated bytes of a pinned entry in the index and the expiry index.
 const PINNED_INDEX_BYTES: usize = 12;

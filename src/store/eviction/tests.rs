@@ -4,7 +4,6 @@
 use std::cell::Cell;
 use std::ops::Range;
 
-use super::policy::Policy;
 use super::queue::{BLOCK_CELLS, NO_RANK};
 use super::s3fifo;
 use super::search::VictimSearch;
@@ -18,6 +17,7 @@ use crate::transfer::slots::SlotRole;
 use crate::transfer::tests::{START_MS, each_shard, keyspace, migrating_slots, send_all, set};
 use larder_base::rng::Rng;
 use larder_base::slot::slot_of;
+use larder_cache_policy::eviction_policy::Policy;
 
 const VALUE: [u8; 4096] = [b'v'; 4096];
 const HOUR_MS: u64 = 3_600_000;

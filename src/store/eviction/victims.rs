@@ -2,7 +2,6 @@
 
 use smallvec::SmallVec;
 
-use super::policy::Policy;
 use super::queue::{BLOCK_CELLS, LAST_RANK, NO_RANK, Rank, Verdict};
 use super::s3fifo;
 use super::sampling::Sample;
@@ -11,6 +10,7 @@ use crate::entry::{self, Queue};
 use crate::memory::arena::Handle;
 use crate::observe::change::Cause;
 use larder_base::rng::Rng;
+use larder_cache_policy::eviction_policy::Policy;
 
 /// Cells that one slice examines, apart from those of its last step.
 pub(super) const EXAMINED_PER_SLICE: usize = 2048;

@@ -121,7 +121,6 @@ mod tests {
 
     use crate::db::collections::EditOutcome;
     use crate::db::{Db, ExpiryUpdate};
-    use crate::eviction::policy::Policy;
     use crate::expiry::active::ActiveExpiry;
     use crate::key::ShardMap;
     use crate::memory::defrag::Defragmenter;
@@ -130,6 +129,7 @@ mod tests {
     use crate::value::hash::Hash;
     use crate::value::{Thresholds, ValueRef};
     use larder_base::rng::Rng;
+    use larder_cache_policy::eviction_policy::Policy;
 
     const START_MS: u64 = 1_800_000_000_000;
 

@@ -200,9 +200,9 @@ mod tests {
     use std::collections::HashMap;
 
     use crate::db::{Db, ExpiryUpdate, NewString};
-    use crate::eviction::policy::Policy;
     use crate::key::ShardMap;
     use larder_base::rng::Rng;
+    use larder_cache_policy::eviction_policy::Policy;
 
     #[test]
     fn random_keys_are_uniform_on_a_node_with_a_tenth_of_the_slots() {

@@ -169,9 +169,9 @@ impl Deref for SharedGuard<'_> {
 mod tests {
     use std::ptr::from_ref;
 
-    use crate::eviction::policy::Policy;
     use crate::key::ShardMap;
     use crate::keyspace::Keyspace;
+    use larder_cache_policy::eviction_policy::Policy;
 
     #[test]
     fn the_fields_of_every_command_share_the_cache_line_of_the_lock() {

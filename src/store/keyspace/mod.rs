@@ -35,7 +35,6 @@ use crate::compression::shared::Compression;
 use crate::curve::forecast::ReadTotals;
 use crate::curve::{Curve, RealCache};
 use crate::eviction::clock::SharedClock;
-use crate::eviction::policy::Policy;
 use crate::eviction::reports::Reports;
 use crate::eviction::state::PinnedTotal;
 use crate::eviction::victims::{EvictionSlice, Evictor};
@@ -43,11 +42,12 @@ use crate::expiry::active::{ActiveExpiry, EXPIRED_PER_SLICE};
 use crate::memory::ledger::Ledger;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
 use crate::observe::invalidation::PendingModifiedKeys;
-use larder_base::budget::Budget;
 use larder_base::limits::{DATABASES_MAX, SHARDS_MAX};
 use larder_base::lock::{Mutex, RwLock, debug_assert_may_wait_for_shards};
 use larder_base::slot::Slot;
 use larder_base::slot::SpreadDatabase;
+use larder_cache_policy::eviction_policy::Policy;
+use larder_cache_policy::memory_budget::Budget;
 
 /// Longest wait of background work for a shard. Ordinary commands hold one for microseconds.
 pub const BACKGROUND_LOCK_WAIT: Duration = Duration::from_millis(2);

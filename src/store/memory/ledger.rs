@@ -7,9 +7,9 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64};
 
-use larder_base::budget::{Budget, Situation, UNLIMITED};
 use larder_base::limits::READ_BYTES;
 use larder_base::slot::SLOT_COUNT;
+use larder_cache_policy::memory_budget::{Budget, Situation, UNLIMITED};
 
 /// Memory usage of the store in bytes. Writers change it, so it has its cache line for itself.
 #[derive(Debug, Default)]

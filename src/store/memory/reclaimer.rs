@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use crate::eviction::search::VictimSearch;
 use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, OutOfMemory, UNPUBLISHED_BYTES_MAX};
-use larder_base::budget::{SMALL_WRITE_BYTES, UNLIMITED};
+use larder_cache_policy::memory_budget::{SMALL_WRITE_BYTES, UNLIMITED};
 
 /// Slices of eviction that every write may run, and the bytes of a write that allow one more.
 const SLICES_MIN: usize = 8;

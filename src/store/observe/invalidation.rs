@@ -150,9 +150,9 @@ impl PendingModifiedKeys {
 mod tests {
     use super::{MODIFIED_KEYS_MAX_BYTES, ModifiedKey, ModifiedKeys};
     use crate::db::{ExpiryUpdate, NewString};
-    use crate::eviction::policy::Policy;
     use crate::key::ShardMap;
     use crate::keyspace::Keyspace;
+    use larder_cache_policy::eviction_policy::Policy;
 
     fn names(modified: &ModifiedKeys) -> Vec<(String, bool)> {
         let shown = |change: ModifiedKey<'_>| {

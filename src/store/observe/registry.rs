@@ -613,11 +613,11 @@ mod tests {
     use std::sync::atomic::AtomicBool;
 
     use crate::db::{Db, ExpiryUpdate, NewString};
-    use crate::eviction::policy::Policy;
     use crate::expiry::active::ActiveExpiry;
     use crate::key::ShardMap;
     use crate::keyspace::Keyspace;
     use crate::transfer::slots::SlotRole;
+    use larder_cache_policy::eviction_policy::Policy;
 
     /// An outdated copy may have earlier expirations than the present keys at the slot's owner.
     #[test]

@@ -1,10 +1,10 @@
 //! Runs a trace against the real store, as a client that fills each missing key, and feeds the
 //! simulations.
 
+use larder::cache_policy::eviction_policy::Policy;
 use larder::store::curve::SampledKey;
 use larder::store::curve::forecast::{Prediction, ReadTotals};
 use larder::store::db::{ExpiryUpdate, NewString};
-use larder::store::eviction::policy::Policy;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::{Keyspace, PendingWork};
 

@@ -4,8 +4,8 @@ use larder::base::slot::SpreadDatabase;
 use std::sync::Arc;
 
 use larder::base::clock::BootTime;
-use larder::base::rules::definition::parse_lines;
 use larder::base::slot::slot_of;
+use larder::cache_policy::prefix_rules::definition::parse_lines;
 use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::SlotTable;

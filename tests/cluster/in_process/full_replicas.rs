@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use larder::cache_policy::eviction_policy::Policy;
 use larder::cluster::id::{ClusterId, NodeProcess};
 use larder::cluster::slot_table::{MembershipState, SlotTable, TableChange};
 use larder::hub::Hub;
 use larder::peer::slots::ownership::SlotOwnership;
-use larder::store::eviction::policy::Policy;
 
 use crate::in_process::migration_target::hub;
 use crate::in_process::nodes::{add_replica, bootstrapped_table, commit, declare_dead, id, member};

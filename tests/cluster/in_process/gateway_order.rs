@@ -1,7 +1,6 @@
 //! The gateway keeps the order of one connection's requests for a key while the key's slot changes
 //! owner. The other nodes are fakes that learn of the change at different times.
 
-use larder::base::limits::{GATEWAY_RETRY, GATEWAY_SILENCE};
 use larder::base::slot::slot_of;
 use larder::cluster::id::{NodeId, NodeProcess};
 use larder::cluster::slot_table::{Member, SlotTable};
@@ -11,6 +10,7 @@ use larder::hub::pubsub::SubscriptionKind;
 use larder::net::transport::Transport;
 use larder::resp::args::OwnedArgs;
 use larder::resp::reply::Reply;
+use larder_gateway::limits::{GATEWAY_RETRY, GATEWAY_SILENCE};
 use std::io::{self, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex};

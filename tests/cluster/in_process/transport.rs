@@ -12,12 +12,11 @@ use std::time::Duration;
 
 use larder::base::clock::Clock;
 use larder::base::format::FormatLevels;
-use larder::base::limits::{
-    PEER_BULK_MAX_BYTES, PEER_CONTROL_MAX_BYTES, PEER_PUBLISH_MAX_BYTES, PEER_TICK,
-};
+use larder::base::limits::{PEER_CONTROL_MAX_BYTES, PEER_PUBLISH_MAX_BYTES};
 use larder::base::lock::Mutex;
 use larder::base::rng::Rng;
 use larder::cluster::id::{ClusterId, NodeId};
+use larder::peer::limits::{PEER_BULK_MAX_BYTES, PEER_TICK};
 use larder::peer::transport::frame::{LinkClass, PeerHello};
 use larder::peer::transport::net::{BoxFuture, Net, TcpNet};
 use larder::peer::transport::noise::OPENING_BYTES;

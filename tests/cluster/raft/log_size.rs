@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use larder::base::clock::UnixTime;
 use larder::base::format::FormatLevels;
-use larder::base::limits::{RAFT_ENTRY_MAX_BYTES, RAFT_LOG_FULL_BYTES, RAFT_SNAPSHOT_BYTES};
 use larder::base::rng::Rng;
 use larder::cluster::id::NodeId;
 use larder::cluster::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
 use larder::cluster::slot_table::{ChangeError, Member, TableChange};
+use larder::raft::limits::{RAFT_ENTRY_MAX_BYTES, RAFT_LOG_FULL_BYTES, RAFT_SNAPSHOT_BYTES};
 use larder::raft::{RaftStorage, STATE_FILE, WriteMode, node_identity};
 use tempfile::TempDir;
 use tokio::task::JoinSet;

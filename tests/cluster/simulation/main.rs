@@ -81,10 +81,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use larder::base::budget::COPY_WAIT;
 use larder::base::clock::millis;
 use larder::base::rng::Rng;
 use larder::base::slot::SLOT_COUNT;
+use larder::cache_policy::memory_budget::COPY_WAIT;
 use larder::cluster::slot_table::TableVersion;
 use larder::config::Config;
 use libtest_mimic::{Arguments, Failed, Trial};

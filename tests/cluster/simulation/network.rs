@@ -18,8 +18,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use larder::base::limits::PEER_CONNECT;
 use larder::base::lock::Mutex;
+use larder::peer::limits::PEER_CONNECT;
 use larder::peer::transport::net::{AsyncSocket, BoxFuture, Net, PeerListener};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{sleep, timeout};

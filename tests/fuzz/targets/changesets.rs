@@ -4,8 +4,8 @@
 //! write only to slots that this node replicates, and ended copies leave no data behind.
 
 use larder::base::slot::slot_of;
+use larder::cache_policy::eviction_policy::Policy;
 use larder::peer::replication::changesets::{changes, parts, put_change};
-use larder::store::eviction::policy::Policy;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::Keyspace;
 use larder::store::transfer::incoming::IncomingSlots;

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use larder::cache_policy::eviction_policy::Policy;
 use larder::store::compression::Mode;
 use larder::store::db::collections::EditOutcome;
-use larder::store::eviction::policy::Policy;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::{Keyspace, PendingWork};
 use larder::store::value::hash::Hash;

@@ -4,7 +4,7 @@
 //! the migration. A cancelled migration leaves no data behind.
 
 use larder::base::slot::slot_of;
-use larder::store::eviction::policy::Policy;
+use larder::cache_policy::eviction_policy::Policy;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::Keyspace;
 use larder::store::transfer::incoming::IncomingSlots;

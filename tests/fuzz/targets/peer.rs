@@ -3,9 +3,10 @@
 //!
 //! The first byte selects the class of the connection and the size of the fragments.
 
-use larder::base::limits::{CLUSTER_NODES_MAX, PEER_HELLO_MAX_BYTES};
+use larder::base::limits::CLUSTER_NODES_MAX;
 use larder::hub::pubsub::forward::Records;
 use larder::peer::gossip::{codec, metadata, seeds};
+use larder::peer::limits::PEER_HELLO_MAX_BYTES;
 use larder::peer::replication::changesets::Acknowledgement;
 use larder::peer::rpc::message::{self, RpcRequest};
 use larder::peer::transport::frame::{

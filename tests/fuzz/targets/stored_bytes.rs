@@ -9,10 +9,10 @@
 use std::sync::{Arc, OnceLock};
 
 use larder::base::slot::slot_of;
+use larder::cache_policy::eviction_policy::Policy;
 use larder::store::compression::Mode;
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::entry::Queue;
-use larder::store::eviction::policy::Policy;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::Keyspace;
 use larder::store::table::ValueBuffer;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use larder_base::limits::DATABASES_MAX;
+use larder_cache_policy::eviction_policy::Policy;
 use larder_hub::stats::usage::prefix_of;
 use larder_persistence::redis::follow::keys::FetchedValue;
 use larder_rdb::skipped::SkippedKeys;
@@ -11,7 +12,6 @@ use larder_store::capture::load::LoadedKey;
 use larder_store::capture::records::KeyMeta;
 use larder_store::compression::{Mode, STRING_BYTES_MAX};
 use larder_store::db::put::NewValue;
-use larder_store::eviction::policy::Policy;
 use larder_store::key::ShardMap;
 use larder_store::keyspace::Keyspace;
 use larder_store::value::{Thresholds, Value};

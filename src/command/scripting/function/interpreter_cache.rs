@@ -15,7 +15,6 @@ use crate::core::context::Cx;
 use crate::scripting::host::log_line;
 use crate::scripting::interpreter_cache::{ReportedMemory, failure_to_error};
 use larder_base::clock::Clock;
-use larder_base::limits::LIBRARY_LOAD_MAX_MS;
 use larder_hub::Hub;
 use larder_hub::scripting::functions::{Function, Library};
 use larder_resp::args::Args;
@@ -24,6 +23,9 @@ use larder_resp::reply::{Proto, Reply};
 use larder_script::functions::header;
 use larder_script::functions::library::{FunctionInterpreter, RegisteredFunction};
 use larder_script::host::{Host, ScriptAbort, ScriptLogLevel};
+
+/// Longest time to load a function library.
+const LIBRARY_LOAD_MAX_MS: u64 = 500;
 
 /// A function that is loaded and ready to run.
 pub(crate) struct LoadedFunction {

@@ -11,9 +11,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::gossip::seeds::{self, Seeds};
+use crate::limits::SEED_ADDRESSES_MAX;
 use crate::node::Node;
 use crate::transport::net::Net;
-use larder_base::limits::SEED_ADDRESSES_MAX;
 use larder_base::os::{OS, OperatingSystem};
 use larder_cluster::id::Occupant;
 

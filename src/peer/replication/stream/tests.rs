@@ -8,10 +8,10 @@ use super::{ACKNOWLEDGEMENT_TIMEOUT, KEEPALIVE, MESSAGE_BYTES, ShareTime, Stream
 use crate::replication::changesets::{changes, parts};
 use crate::rpc::numbers::{AttachmentNumber, ChangesetId, MessageNumber};
 use larder_base::slot::{Slot, slot_of};
+use larder_cache_policy::eviction_policy::Policy;
 use larder_cluster::slot_set::SlotSet;
 use larder_store::compression::{Mode, STRING_BYTES_MAX};
 use larder_store::db::{ExpiryUpdate, NewString};
-use larder_store::eviction::policy::Policy;
 use larder_store::key::ShardMap;
 use larder_store::keyspace::Keyspace;
 use larder_store::shard_set::ShardSet;

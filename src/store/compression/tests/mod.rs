@@ -15,14 +15,14 @@ use super::values::{DetachedValue, Head};
 use super::{Mode, State};
 use crate::db::collections::EditOutcome;
 use crate::db::{ExpiryUpdate, PlainString};
-use crate::eviction::policy::Policy;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, PendingWork};
 use crate::transfer::tests::{START_MS, keyspace, set};
 use crate::value::hash::Hash;
 use crate::value::{Thresholds, Value};
 use larder_base::rng::Rng;
-use larder_base::rules::definition::parse_lines;
-use larder_base::rules::lookup::{Rule, RuleSet};
+use larder_cache_policy::eviction_policy::Policy;
+use larder_cache_policy::prefix_rules::definition::parse_lines;
+use larder_cache_policy::prefix_rules::lookup::{Rule, RuleSet};
 
 const LIMIT_BYTES: u64 = 4 << 20;
 

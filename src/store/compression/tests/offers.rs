@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::{cache, get, import, maintain, session, set_rules, token};
 use crate::compression::Mode;
 use crate::compression::training::DICTIONARY_BYTES;
-use crate::eviction::policy::Policy;
 use crate::keyspace::Keyspace;
 use crate::transfer::tests::{START_MS, keyspace};
+use larder_cache_policy::eviction_policy::Policy;
 
 /// So many values fit into a cache only if they are compressed.
 const KEYS: u64 = 15_000;

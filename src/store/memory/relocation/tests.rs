@@ -8,7 +8,6 @@ use bytes::Bytes;
 
 use super::RelocationPass;
 use crate::db::ExpiryUpdate;
-use crate::eviction::policy::Policy;
 use crate::key::ShardMap;
 use crate::keyspace::Keyspace;
 use crate::memory::object::{Object, ObjectTable};
@@ -18,6 +17,7 @@ use crate::value::stream::{ConsumerGroup, Nack, NewId, Stream, StreamId};
 use crate::value::zset::AddOptions;
 use crate::value::{Thresholds, Value};
 use larder_base::rng::Rng;
+use larder_cache_policy::eviction_policy::Policy;
 
 const CLASS_BYTES_MAX: usize = 32 * 1024;
 /// Numbers of elements for intsets, for listpacks, for one bucket and for many.

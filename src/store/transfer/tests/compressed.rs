@@ -9,7 +9,6 @@ use super::{START_MS, deliver, drain, entries, stored_records, take_dictionary};
 use crate::compression::{DictionaryName, Mode, STRING_BYTES_MAX};
 use crate::db::{Db, ExpiryUpdate, Found};
 use crate::entry::INLINE_KEY_MAX;
-use crate::eviction::policy::Policy;
 use crate::key::ShardMap;
 use crate::keyspace::{Keyspace, PendingWork};
 use crate::transfer::changeset::ChangesetReader;
@@ -22,6 +21,7 @@ use crate::value::hash::Hash;
 use crate::value::{Thresholds, Value};
 use larder_base::rng::Rng;
 use larder_base::slot::{Slot, SpreadDatabase};
+use larder_cache_policy::eviction_policy::Policy;
 
 const SHORT: &str = "{a}short";
 /// Number of the keys that [`Source::write_all`] writes.

@@ -8,7 +8,6 @@ use super::{
 use crate::db::ExpiryUpdate;
 use crate::db::collections::EditOutcome;
 use crate::entry::Queue;
-use crate::eviction::policy::Policy;
 use crate::keyspace::Keyspace;
 use crate::tests::half_or_all;
 use crate::transfer::export::SlotExport;
@@ -23,6 +22,7 @@ use crate::value::stream::{ConsumerGroup, Nack, NewId, Stream, StreamEntries, St
 use crate::value::zset::{AddOptions, SortedSet, ZaddOutcome};
 use crate::value::{Thresholds, Typed, Value, ValueRef};
 use larder_base::rng::Rng;
+use larder_cache_policy::eviction_policy::Policy;
 
 /// Members of a large collection.
 const MEMBERS: u64 = 30_000;

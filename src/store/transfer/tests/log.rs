@@ -11,7 +11,6 @@ use crate::compression::{DictionaryName, Mode};
 use crate::db::ExpiryUpdate;
 use crate::db::collections::{EditOutcome, KeyOutcome};
 use crate::entry::INLINE_KEY_MAX;
-use crate::eviction::policy::Policy;
 use crate::eviction::tests::evict_one;
 use crate::expiry::active::ActiveExpiry;
 use crate::key::ShardMap;
@@ -37,6 +36,7 @@ use crate::value::set::Set;
 use crate::value::{Thresholds, ValueType};
 use larder_base::rng::Rng;
 use larder_base::slot::{Slot, slot_of};
+use larder_cache_policy::eviction_policy::Policy;
 
 /// A node that replicates the slots of [`MIGRATING`], and the next changeset for it from each
 /// shard.

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use crate::compression::Mode;
 use crate::db::{Db, ExpiryUpdate, NewString};
 use crate::entry::{self, Metadata};
-use crate::eviction::policy::Policy;
 use crate::eviction::tests::evict_one;
 use crate::expiry::active::ActiveExpiry;
 use crate::index::ScanPosition;
@@ -30,6 +29,7 @@ use crate::value::listpack::Element;
 use crate::value::{ValueRef, rdb};
 use larder_base::rng::Rng;
 use larder_base::slot::{Slot, slot_of};
+use larder_cache_policy::eviction_policy::Policy;
 
 pub(crate) const START_MS: u64 = 1_800_000_000_000;
 /// Hash tags of migrating keys.

@@ -14,7 +14,6 @@ use super::{
 };
 use crate::compression::Mode;
 use crate::db::ExpiryUpdate;
-use crate::eviction::policy::Policy;
 use crate::eviction::tests::evict_one;
 use crate::expiry::active::ActiveExpiry;
 use crate::index::scan::ScanCursor;
@@ -25,6 +24,7 @@ use crate::transfer::export::SlotExport;
 use crate::transfer::incoming::IncomingSlots;
 use crate::transfer::send_buffer::SendBuffer;
 use larder_base::rng::Rng;
+use larder_cache_policy::eviction_policy::Policy;
 
 const OWN_KEYS: usize = 40;
 

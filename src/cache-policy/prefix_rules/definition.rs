@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::limits::DATABASES_MAX;
-use crate::num::parse_u64;
+use larder_base::limits::DATABASES_MAX;
+use larder_base::num::parse_u64;
 
 /// Rules of the configuration, and again rules of PREFIX SET. Each has its own labels in the
 /// metrics.

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use crate::limits::DATABASES_MAX;
-use crate::rules::definition::{RuleOptions, RuleScope};
-use crate::rules::stats::RuleStats;
+use crate::prefix_rules::definition::{RuleOptions, RuleScope};
+use crate::prefix_rules::stats::RuleStats;
+use larder_base::limits::DATABASES_MAX;
 
 /// A rule in effect.
 #[derive(Debug)]
@@ -169,9 +169,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::{Rule, RuleSet};
-    use crate::rng::Rng;
-    use crate::rules::definition::{RuleDefinitions, RuleOptions, RuleScope};
-    use crate::rules::stats::RuleStats;
+    use crate::prefix_rules::definition::{RuleDefinitions, RuleOptions, RuleScope};
+    use crate::prefix_rules::stats::RuleStats;
+    use larder_base::rng::Rng;
 
     fn word(rng: &mut Rng) -> Box<[u8]> {
         (0..rng.below(6))

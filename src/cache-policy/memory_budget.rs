@@ -4,8 +4,6 @@
 //! This file has all constants of these rules. Sizes are in bytes, and signed so that they can be
 //! subtracted freely.
 
-pub mod policy;
-
 use std::time::Duration;
 
 /// The *margin* between the limit and the ceiling is the limit divided by this,

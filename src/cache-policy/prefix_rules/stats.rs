@@ -5,8 +5,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::lock::Mutex;
-use crate::rules::counts::{COST_BUCKETS, RuleCounts};
+use crate::prefix_rules::counts::{COST_BUCKETS, RuleCounts};
+use larder_base::lock::Mutex;
 
 /// A counter that any thread may increase.
 #[derive(Debug, Default)]
