@@ -103,8 +103,8 @@ impl Output {
         self.copied.len() + additional_bytes <= end || self.grow(additional_bytes)
     }
 
-    #[cold]
-    fn grow(&mut self, additional_bytes: usize) -> bool {
+    /// Returns the room below the limit. If these bytes exceed it, the output is truncated instead.
+    pub(crate) fn room_for(&mut self, additional_bytes: usize) -> Option<usize> {
         let limit_bytes = if self.is_read && self.read_limit_bytes != 0 {
             self.read_limit_bytes
         } else {
@@ -117,7 +117,13 @@ impl Output {
         self.is_truncated |= additional_bytes > room;
         if self.is_truncated {
             self.omitted_bytes += additional_bytes;
-        } else {
+        }
+        (!self.is_truncated).then_some(room)
+    }
+
+    #[cold]
+    fn grow(&mut self, additional_bytes: usize) -> bool {
+        if let Some(room) = self.room_for(additional_bytes) {
             // Growth needs the old and the new buffer at once. So the last step comes early, and
             // its untouched pages cost nothing.
             let length = self.copied.len();

@@ -141,13 +141,19 @@ fn dump_value(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     };
     let db = cx.data.db(&key);
-    let Some(mut payload) = db
-        .plain_value(found, &mut ValueBuffer::default())
-        .map(value_dump::body)
-    else {
+    let mut buffer = ValueBuffer::default();
+    let Some(value) = db.plain_value(found, &mut buffer) else {
         cx.reply.null();
         return Ok(());
     };
+
+    // The plain elements of a compressed collection may take several times `maxmemory`.
+    let saved_bytes = value.saved_bytes();
+    if saved_bytes > 0 && !cx.reply.admits(db.entry_bytes(found) + saved_bytes) {
+        return Ok(());
+    }
+
+    let mut payload = value_dump::body(value);
     put_attributes(&mut payload, db.attributes(found));
     locks::release(cx, args);
     value_dump::close_body(&mut payload);

@@ -103,6 +103,12 @@ impl Reply {
         self.out.is_truncated
     }
 
+    /// Whether about this many bytes may follow, for a command that has yet to build them. If not,
+    /// the output is truncated as if they had been written.
+    pub fn admits(&mut self, bytes: usize) -> bool {
+        self.out.room_for(bytes).is_some()
+    }
+
     /// Whether the output is truncated, or longer than the limit together with its shared values.
     #[inline]
     pub fn exceeds_limit(&self) -> bool {

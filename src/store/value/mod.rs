@@ -424,7 +424,7 @@ impl<'a> ValueRef<'a> {
     }
 
     /// The memory that the value would take in addition if all elements were plain.
-    pub(crate) fn saved_bytes(self) -> usize {
+    pub fn saved_bytes(self) -> usize {
         let collection = self.compressible();
         collection.map_or(0, |collection| {
             collection.compressed().totals().saved_bytes()
