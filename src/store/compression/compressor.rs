@@ -26,7 +26,7 @@ const CLASSES: usize = 2 * (STRING_BYTES_MAX.ilog2() as usize + 1);
 /// ASCII.
 const PROBED_BYTES: usize = 32;
 const BINARY_BYTES_MIN: u32 = 8;
-/// Shortest string that stays plain if it looks like a bitmap, and the bytes in its middle that
+/// Shortest string that stays plain if it looks like a bitmap, and the number of its bytes that
 /// show that. The expansion of a shorter one takes a few microseconds.
 const BITMAP_BYTES_MIN: usize = 16 * 1024;
 const BITMAP_PROBE_BYTES: usize = 256;
@@ -372,17 +372,16 @@ pub(super) fn is_worthwhile(compressed_bytes: usize, plain_bytes: usize) -> bool
     compressed_bytes <= plain_bytes - plain_bytes / GAIN_SHARE
 }
 
-/// Whether the middle of a long string looks like a bitmap, from which each `GETBIT` would expand
+/// Whether a long string looks like a bitmap, from which each `GETBIT` would expand
 /// all bits. A bitmap that shrinks has many bytes with all bits equal. Serialized objects and
 /// UTF-16 have those, too, but most of their other bytes are text.
 #[inline(never)]
 fn looks_like_bitmap(value: &[u8]) -> bool {
-    let probed = &value[value.len() / 2..][..BITMAP_PROBE_BYTES];
-    let uniform = probed
-        .iter()
-        .filter(|byte| matches!(byte, 0 | 0xFF))
-        .count();
-    let text = probed.iter().filter(|byte| byte.is_ascii_graphic()).count();
+    // An odd step meets both bytes of UTF-16, and all bytes of the numbers in an array.
+    let step = (value.len() / BITMAP_PROBE_BYTES - 1) | 1;
+    let probed = || value.iter().step_by(step).take(BITMAP_PROBE_BYTES);
+    let uniform = probed().filter(|byte| matches!(byte, 0 | 0xFF)).count();
+    let text = probed().filter(|byte| byte.is_ascii_graphic()).count();
     uniform >= BITMAP_PROBE_BYTES / 16 && 2 * text <= BITMAP_PROBE_BYTES - uniform
 }
 

@@ -7,6 +7,7 @@ use support::documents::{
 };
 use support::files::directory;
 use support::frame::Frame;
+use support::limits::peak_bytes;
 use support::server::{Server, wait_until};
 
 use super::EAGER;
@@ -166,6 +167,20 @@ fn a_pop_whose_reply_exceeds_the_limit_removes_nothing() {
 }
 
 #[test]
+fn a_dump_that_would_exceed_the_limit_of_a_reply_is_not_built() {
+    for shape in [Shape::OneList, Shape::OneHash] {
+        let server = Server::start(&[SMALL_SERVER, NO_EVICTION].concat());
+        let mut client = server.connect();
+        shape.fill(&mut client, Kind::Order);
+        let peak_before = peak_bytes(server.pid());
+
+        let refusal = client.line("DUMP order:0").to_string();
+        assert!(refusal.contains("maxmemory-clients"), "{shape:?}");
+        assert!(peak_bytes(server.pid()) < peak_before + SMALL_LIMIT_BYTES);
+    }
+}
+
+#[test]
 fn a_bitmap_stays_plain_without_its_mark() {
     let server = Server::start(EAGER);
     let mut client = server.connect();
@@ -186,6 +201,12 @@ fn a_bitmap_stays_plain_without_its_mark() {
             "{percent} %"
         );
     }
+
+    // The users of one range of numbers are active, and no others.
+    let mut dense_middle = vec![0; 100_000];
+    rand::fill(&mut dense_middle[40_000..60_000]);
+    client.cmd(&[&b"SET"[..], b"moved", &dense_middle]);
+    assert!(client.line("MEMORY USAGE moved").integer() >= 100_000);
 
     // Java's strings in UTF-16 have many zeros, too, and go on shrinking.
     let text = support::documents::long_page(0, 30_000);
