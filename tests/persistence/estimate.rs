@@ -10,7 +10,7 @@ use larder::store::capture::records::{KeyMeta, RecordBuffer};
 use larder::store::value::ValueRef;
 use larder::store::value::rdb::{self, Dialect};
 use support::data::{larder, pipeline};
-use support::documents::{Kind, count, info, long_page, noise, wait_until_compressed};
+use support::documents::{Kind, Shape, count, info, long_page, noise, wait_until_compressed};
 use support::program::larder_path;
 use support::server::{Server, reserve_port, wait_until};
 use support::tool::{self, Finished};
@@ -161,6 +161,31 @@ fn values_are_measured_with_the_encodings_of_the_source() {
         output.all()
     );
     assert!(output.stdout.contains("`set-max-intset-entries 2000`"));
+}
+
+#[test]
+fn a_large_list_or_hash_is_measured_by_a_part_of_it() {
+    for shape in [Shape::OneList, Shape::OneHash] {
+        let Some(redis) = Server::start_redis(&[]) else {
+            return;
+        };
+        let server = Server::start(&["--compression", "no"]);
+        for target in [&redis, &server] {
+            shape.write(&mut target.connect(), Kind::Order, 0..6 * KEYS);
+        }
+        let mut client = server.connect();
+        client.check("CONFIG SET compression yes", "OK");
+        wait_until_compressed(&mut client, 6 * KEYS);
+
+        let output = estimate(&[&url(redis.address())]);
+        let true_bytes = client.line("MEMORY USAGE order:0").integer();
+        let ratio = estimated_bytes(&output) / true_bytes as f64;
+        assert!(
+            (0.85..1.15).contains(&ratio),
+            "{true_bytes}: {}",
+            output.all()
+        );
+    }
 }
 
 #[test]

@@ -34,9 +34,12 @@ const BATCH_BYTES: u64 = 64 << 10;
 /// A cluster is scanned slot by slot, so its sample is not random if one hash tag has more than
 /// this part of it.
 const TAG_SHARE_MAX: f64 = 0.05;
-/// A larger value is not read, because its DUMP would delay the source's clients. The longest
+/// A larger value is not read as a whole, because its DUMP would delay the source's clients. The longest
 /// string that is compressed takes less, also with the rounding of the source's allocator.
 const VALUE_BYTES_MAX: u64 = STRING_BYTES_MAX as u64 * 3 / 2;
+/// The part that is read of a larger list or hash: about these bytes, in at most so many elements.
+const PART_BYTES: u64 = 2 << 20;
+const PART_ELEMENTS_MAX: u64 = 20_000;
 /// The elements from which MEMORY USAGE first estimates a value, which may be too large to visit
 /// all. With its default of 5, Valkey and Redis 7 miss the one long field of a hash, or multiply
 /// it.
@@ -288,8 +291,7 @@ impl Sampler {
                 source_bytes,
             };
             if key.source_bytes > VALUE_BYTES_MAX {
-                self.unread_keys += 1;
-                self.scale.add_unread(&key);
+                self.read_part(server, key)?;
                 continue;
             }
 
@@ -301,6 +303,46 @@ impl Sampler {
             batch.push(key);
         }
         self.read_values(server, batch)
+    }
+
+    /// Measures a key that is too large for DUMP. The elements of a list or hash shrink one by one,
+    /// so a part stands for all of them. Any other key counts with its size at the source.
+    fn read_part(&mut self, server: usize, key: SampledKey) -> anyhow::Result<()> {
+        let due_ms = self.mono_ms() + PART_BYTES * 1000 / BYTES_PER_SECOND;
+        let connection = &mut self.connections[server];
+        let name = &*key.name;
+        // A key of another type gets an error.
+        connection.send_commands(&[[b"LLEN".as_slice(), name], [b"HLEN", name]])?;
+        let (is_list, length) = match read_replies(connection, 2)?[..] {
+            [OwnedFrame::Integer(length), _] => (true, length.unsigned_abs()),
+            [_, OwnedFrame::Integer(length)] => (false, length.unsigned_abs()),
+            _ => (false, 0),
+        };
+
+        let wanted = (length.saturating_mul(PART_BYTES) / key.source_bytes).min(PART_ELEMENTS_MAX);
+        let mut texts = Vec::new();
+        if wanted > 0 {
+            let number = (wanted - u64::from(is_list)).to_string();
+            connection.send_command(&if is_list {
+                [b"LRANGE".as_slice(), name, b"0", number.as_bytes()]
+            } else {
+                [b"HRANDFIELD", name, number.as_bytes(), b"WITHVALUES"]
+            })?;
+            if let OwnedFrame::Array(elements) = connection.reply()? {
+                texts = strings_of(elements);
+            }
+            self.wait_until(due_ms);
+        }
+
+        let elements = texts.len() / if is_list { 1 } else { 2 };
+        if elements == 0 {
+            self.unread_keys += 1;
+            self.scale.add_unread(&key);
+        } else {
+            self.scale
+                .add_part(key, is_list, &texts, length as f64 / elements as f64);
+        }
+        Ok(())
     }
 
     /// Measures a batch of keys, and waits for as long as their bytes may take.

@@ -14,7 +14,9 @@ use larder_store::compression::{Mode, STRING_BYTES_MAX};
 use larder_store::db::put::NewValue;
 use larder_store::key::ShardMap;
 use larder_store::keyspace::Keyspace;
-use larder_store::value::{Thresholds, Value};
+use larder_store::value::hash::Hash;
+use larder_store::value::list::{List, ListEnd};
+use larder_store::value::{ExpiryUpdate, Thresholds, Value};
 
 /// The plain bytes of one round. Each round ends with a training.
 const ROUND_BYTES: usize = 32 << 20;
@@ -61,14 +63,22 @@ pub(super) struct Measured {
     pub skipped: SkippedKeys,
 }
 
+/// A key of the present round.
+struct StoredKey {
+    key: SampledKey,
+    /// Whether its value is too long for compression.
+    is_too_long: bool,
+    /// The number of the source's elements for which each stored one stands.
+    weight: f64,
+}
+
 /// Measures keys; see the module.
 pub(super) struct Scale {
     /// It has one shard.
     keyspace: Keyspace,
     thresholds: Thresholds,
     now_ms: u64,
-    /// The keys of this round, and whether each is too long for compression.
-    round: Vec<(SampledKey, bool)>,
+    round: Vec<StoredKey>,
     round_bytes: usize,
     measured: Measured,
 }
@@ -102,24 +112,61 @@ impl Scale {
     }
 
     pub(super) fn add(&mut self, key: SampledKey, fetched: &FetchedValue) {
-        if key.db >= DATABASES_MAX as u64 {
-            return self.skip("a database that Larder lacks");
-        }
         let Ok((value, attributes)) = value_dump::read_body(&fetched.value, &self.thresholds)
         else {
             return self.skip("a type that Larder lacks");
         };
+        let meta = KeyMeta {
+            expires_at_ms: fetched.expires_at_ms,
+            attributes,
+            ..KeyMeta::default()
+        };
+        self.store(key, value, meta, 1.0);
+    }
+
+    /// Measures a large list or hash by a part of it. Each element stands for `weight` others. A
+    /// hash's `texts` are names and values in turns.
+    pub(super) fn add_part(
+        &mut self,
+        key: SampledKey,
+        is_list: bool,
+        texts: &[Vec<u8>],
+        weight: f64,
+    ) {
+        let value = if is_list {
+            let mut list = List::new();
+            list.push(
+                ListEnd::Right,
+                texts.iter().map(Vec::as_slice),
+                &self.thresholds,
+            );
+            Value::List(list)
+        } else {
+            let mut hash = Hash::new();
+            for [name, text] in texts.as_chunks().0 {
+                hash.set(
+                    name,
+                    text,
+                    ExpiryUpdate::Keep,
+                    &self.thresholds,
+                    self.now_ms,
+                );
+            }
+            Value::Hash(hash)
+        };
+        self.store(key, value, KeyMeta::default(), weight);
+    }
+
+    fn store(&mut self, key: SampledKey, value: Value, meta: KeyMeta<'_>, weight: f64) {
+        if key.db >= DATABASES_MAX as u64 {
+            return self.skip("a database that Larder lacks");
+        }
         let is_too_long = match &value {
             Value::Str(string) => string.len() > STRING_BYTES_MAX,
             Value::List(_) | Value::Hash(_) => false,
             collection => collection.heap_bytes() > STRING_BYTES_MAX,
         };
 
-        let meta = KeyMeta {
-            expires_at_ms: fetched.expires_at_ms,
-            attributes,
-            ..KeyMeta::default()
-        };
         let loaded = LoadedKey {
             db: key.db as usize,
             name: key.name[..].into(),
@@ -127,10 +174,15 @@ impl Scale {
             value: NewValue::Decoded(value),
         };
         self.round_bytes += loaded.bytes();
+        self.measured.plain_bytes += (loaded.bytes() as f64 * weight) as u64;
         if self.keyspace.load_keys(0, &mut vec![loaded], self.now_ms) > 0 {
             return self.skip("too large");
         }
-        self.round.push((key, is_too_long));
+        self.round.push(StoredKey {
+            key,
+            is_too_long,
+            weight,
+        });
         if self.round_bytes >= ROUND_BYTES {
             self.end_round();
         }
@@ -144,10 +196,10 @@ impl Scale {
     fn end_round(&mut self) {
         self.keyspace.compress_all(self.now_ms);
         self.measured.dictionary_bytes = self.keyspace.compression_stats().dictionary_bytes;
-        self.measured.plain_bytes += std::mem::take(&mut self.round_bytes) as u64;
+        self.round_bytes = 0;
         let mut shard = self.keyspace.lock(0);
         let mut sizes = Vec::new();
-        for (key, _) in &self.round {
+        for StoredKey { key, .. } in &self.round {
             let db = shard.db(key.db as usize);
             let found = db.peek(&self.keyspace.shard_map().key(&key.name));
             sizes.push(found.map_or(0, |found| db.entry_bytes(found)));
@@ -159,9 +211,9 @@ impl Scale {
             .sum();
         let overhead_bytes =
             all_bytes.saturating_sub(sizes.iter().sum()) as f64 / sizes.len() as f64;
-        for ((key, is_too_long), bytes) in self.round.drain(..).zip(sizes) {
-            self.measured
-                .count(&key, bytes as f64 + overhead_bytes, is_too_long);
+        for (stored, bytes) in self.round.drain(..).zip(sizes) {
+            let bytes = bytes as f64 * stored.weight + overhead_bytes;
+            self.measured.count(&stored.key, bytes, stored.is_too_long);
         }
         for db in 0..DATABASES_MAX {
             shard.take_db(db);
