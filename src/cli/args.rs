@@ -11,8 +11,8 @@ use clap_complete::Shell;
 use crate::cluster::ClusterTask;
 use crate::cluster::demo::DemoArgs;
 use crate::console::args::ConsoleArgs;
-use crate::transfer::estimate::EstimateArgs;
-use crate::transfer::{ExportArgs, ImportArgs};
+use crate::import_export::estimate::EstimateArgs;
+use crate::import_export::{ExportArgs, ImportArgs};
 use crate::watch::events::EventsArgs;
 use larder_client::endpoint::{DEFAULT_PORT, ServerUrl};
 

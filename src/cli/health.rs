@@ -14,8 +14,8 @@ use larder_base::sort::ColdSort;
 use larder_base::text::{counted, duration, time_of_day};
 use larder_client::connection::{Fields, ServerConnection};
 use larder_client::endpoint::ServerTarget;
-use larder_cluster::forecast::Shortfall;
 use larder_cluster::health::{Health, HealthStatus};
+use larder_cluster::removal_forecast::Shortfall;
 use larder_hub::overview::model::{Condition, NodeRow, Overview};
 
 /// Digits of a node id in reports.

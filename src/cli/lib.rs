@@ -16,7 +16,7 @@
 //! - `cluster`: `larder cluster`
 //! - `watch`: the subcommands that show the overview
 //! - `probe`: `larder healthcheck`
-//! - `transfer`: `larder estimate`, `larder import` and `larder export`
+//! - `import_export`: `larder estimate`, `larder import` and `larder export`
 //! - `health`: the lines and the exit code of a health status
 //! - `table`: tables of text
 //! - `output`: writes to the standard output and error, without the control characters in a
@@ -31,6 +31,7 @@ mod console;
 mod flags;
 mod health;
 pub mod help;
+mod import_export;
 pub mod logging;
 mod output;
 mod probe;
@@ -39,7 +40,6 @@ mod signals;
 mod startup;
 mod table;
 mod target;
-mod transfer;
 mod watch;
 
 use std::env;
@@ -55,11 +55,11 @@ use clap::{ArgMatches, FromArgMatches, Subcommand};
 use crate::args::{ClusterWord, ServerFlags, Task};
 use crate::cluster::{ClusterCommand, demo};
 use crate::console::{Console, Manner};
+use crate::import_export::{Transfer, estimate};
 pub use crate::output::Output;
 use crate::output::{complain, print_raw, say, unless_closed};
 use crate::startup::Sources;
 use crate::target::Defaults;
-use crate::transfer::{Transfer, estimate};
 use crate::watch::{advise, events, report};
 use larder_config::environment::Environment;
 use larder_config::file;

@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use super::id::{NodeId, NodeProcess};
 use crate::databases;
-use crate::placement::{self, Candidate, NO_OWNER};
+use crate::slot_placement::{self, Candidate, NO_OWNER};
 use crate::slot_set::SlotSet;
 use crate::slot_table::{Assignment, Member, MembershipState, Placement, SlotEntry, SlotTable};
 use larder_base::clock::UnixTime;
@@ -71,7 +71,7 @@ fn shares(table: &SlotTable, slots: &[SlotEntry], candidates: &[Candidate]) -> V
     if table.replicas > 0 {
         move_towards_quotas(&mut targets, slots, candidates);
     }
-    placement::place(&targets, candidates)
+    slot_placement::place(&targets, candidates)
 }
 
 /// The in-sync member that takes over a slot that no node serves; [`NO_OWNER`] if the slot waits
@@ -197,7 +197,7 @@ struct Needs(Vec<i64>);
 impl Needs {
     fn new(owners: &[u16], candidates: &[Candidate]) -> Self {
         let mut needs = Self(
-            placement::quotas(candidates)
+            slot_placement::quotas(candidates)
                 .into_iter()
                 .map(i64::from)
                 .collect(),

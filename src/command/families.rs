@@ -16,7 +16,7 @@ use crate::{cache, cluster, pubsub, transaction};
 
 static FAMILIES: &[&[Spec]] = &[
     string::read::COMMANDS,
-    string::set::COMMANDS,
+    string::write::COMMANDS,
     string::compare::COMMANDS,
     string::incr::COMMANDS,
     string::increx::COMMANDS,
@@ -36,7 +36,7 @@ static FAMILIES: &[&[Spec]] = &[
     stream::group::COMMANDS,
     stream::pending::COMMANDS,
     stream::claim::COMMANDS,
-    stream::info::COMMANDS,
+    stream::xinfo::COMMANDS,
     list::push::COMMANDS,
     list::read::COMMANDS,
     list::edit::COMMANDS,

@@ -14,7 +14,7 @@ use crate::acl;
 use crate::acl::check::{AclRequest, DenialContext};
 use crate::cache::rule_effects;
 use crate::core::context::Cx;
-use crate::core::keys;
+use crate::core::key_positions;
 use crate::core::registry::Command;
 use crate::core::reply_memory::NO_ROOM;
 use crate::core::session::{ReplyMode, Session, Transaction, WatchedKey};
@@ -23,13 +23,13 @@ use crate::core::spec::flags::{
     ALLOW_BUSY, DENYOOM, FAST, LOADING, MAY_REPLICATE, NOSCRIPT, READONLY, SKIP_SLOWLOG, STALE,
     WRITE,
 };
+use crate::core::spec::handling::{GatewayRule, MultiRule};
 use crate::core::spec::key_spec::{KeySpec, RO};
-use crate::core::spec::rules::{GatewayRule, MultiRule};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::growth;
 use crate::dispatch::route;
 use crate::dispatch::{locks, run};
-use crate::scripting::flags::declares_no_writes;
+use crate::scripting::shebang::declares_no_writes;
 use larder_hub::Hub;
 use larder_hub::clients::flag;
 use larder_resp::args::{Args, OwnedArgs};
@@ -416,7 +416,7 @@ fn for_each_read(
         }
 
         let mut key_bytes = 0;
-        let _ = keys::for_each_key(command.spec, args, |at, _| {
+        let _ = key_positions::for_each_key(command.spec, args, |at, _| {
             let key = cx.data.key(&args[at]);
             let db = cx.data.db(&key);
             key_bytes += db.peek(&key).map_or(0, |found| db.entry_bytes(found));

@@ -122,7 +122,7 @@ impl Choice for LogFormat {
 /// Writes whose replies wait until all in-sync replicas have them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WriteAcks {
-    /// The command decides: see `AckRule` in `command/core/spec/rules.rs`.
+    /// The command decides: see `AckRule` in `command/core/spec/handling.rs`.
     #[default]
     Auto,
     All,

@@ -52,7 +52,7 @@ pub enum ValueKind {
 
 /// Functions that read and write a row's field of a [`Config`].
 #[derive(Clone, Copy, Debug)]
-pub struct Access {
+pub struct Accessors {
     /// Parses and stores a value. The error says what the argument must be.
     pub assign: fn(&mut Config, &ValueKind, &str) -> Result<(), InvalidValue>,
     /// The value as CONFIG GET shows it.
@@ -84,7 +84,7 @@ pub struct Param {
     /// Whether logs and help must hide its value.
     pub secret: bool,
     documentation: &'static str,
-    access: Access,
+    access: Accessors,
 }
 
 impl Param {
@@ -121,7 +121,7 @@ impl Param {
             many: false,
             secret: false,
             documentation: "",
-            access: Access {
+            access: Accessors {
                 assign: |_, _, _| Err(InvalidValue::new("row without a field")),
                 print: |_, _| String::new(),
                 toml: |_, _| toml_edit::Value::from(""),
@@ -186,7 +186,7 @@ impl Param {
         mut self,
         section: &'static str,
         documentation: &'static str,
-        access: Access,
+        access: Accessors,
     ) -> Self {
         self.section = section;
         self.documentation = documentation;

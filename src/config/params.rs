@@ -13,7 +13,7 @@ use crate::choices::{
     InitialChannels, KeyspaceEvents, LogFormat, LogLevel, TlsVersions, WriteAcks,
 };
 use crate::container;
-use crate::param::{self, Access, Param};
+use crate::param::{self, Accessors, Param};
 use crate::persistence::{FileName, HostAndPort, SavePoints};
 use crate::secret::{Lines, Secret};
 use crate::types::{
@@ -57,7 +57,7 @@ macro_rules! parameters {
 
         /// All parameters, in the order of the configuration file.
         pub static PARAMS: &[Param] = &[$($(
-            $row.placed($section, concat!($($doc),+), Access {
+            $row.placed($section, concat!($($doc),+), Accessors {
                 assign: |config, kind, text| config.$field.assign(kind, text),
                 print: |config, kind| config.$field.print(kind),
                 toml: |config, kind| config.$field.toml(kind),

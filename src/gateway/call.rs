@@ -8,7 +8,7 @@ use std::task::{Poll, Waker};
 
 use crate::account::{Account, Charge, PartReply};
 use crate::limits::{GATEWAY_REPLY_RESET_BYTES, GATEWAY_REPLY_ROOM_BYTES};
-use larder_command::core::link::{REPLY_TOO_LARGE, Refusal};
+use larder_command::core::gateway_link::{REPLY_TOO_LARGE, Refusal};
 
 /// Wakes a gateway client when replies arrive, and sums their sizes. All requests of the client
 /// share it.

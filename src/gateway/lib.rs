@@ -25,7 +25,7 @@
 //!
 //! Modules:
 //! - `plan`: splits commands by slot or node, and merges their replies.
-//! - `pipeline`: the forwarded requests of one client. [`larder_cluster::gateway_order`] decides
+//! - `pipeline`: the forwarded requests of one client. [`larder_cluster::gateway_request_order`] decides
 //!   their order.
 //! - `pending`: one forwarded request and its parts.
 //! - `account`: the memory that the gateway holds for a client.

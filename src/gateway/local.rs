@@ -9,7 +9,7 @@ use crate::pending::RequestPart;
 use larder_base::limits::REQUEST_MAX_BYTES;
 use larder_command::cluster::gateway::handle_message;
 use larder_command::core::context::WorkerLocal;
-use larder_command::core::link::{REPLY_TOO_LARGE, Refusal};
+use larder_command::core::gateway_link::{REPLY_TOO_LARGE, Refusal};
 use larder_command::core::session::Session;
 use larder_command::dispatch::execute::{CommandOutcome, execute};
 use larder_command::transaction;

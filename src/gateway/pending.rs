@@ -17,11 +17,11 @@ use larder_base::clock::RunTime;
 use larder_base::limits::REQUEST_MAX_BYTES;
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
-use larder_cluster::gateway_order::failure::{KeyUse, RequestClass};
+use larder_cluster::gateway_request_order::failure::{KeyUse, RequestClass};
 use larder_command::cluster::gateway::PartTarget;
 
-use larder_command::core::keys::for_each_key;
-use larder_command::core::link::{LinkClient, LinkMessage, PROVISIONAL};
+use larder_command::core::gateway_link::{LinkClient, LinkMessage, PROVISIONAL};
+use larder_command::core::key_positions::for_each_key;
 use larder_command::core::registry::{self, Command};
 use larder_command::core::replicated_writes::AwaitedWrites;
 use larder_command::core::spec::key_spec::ACCESS;

@@ -8,9 +8,9 @@ use crate::call::ReplyNotifier;
 use crate::pending::find_in_requests;
 use crate::upstream::{ScriptKey, Upstream};
 
-use larder_command::core::spec::rules::ScriptSource;
+use larder_command::core::spec::handling::ScriptSource;
 
-use larder_hub::scripting::cache::ScriptDigest;
+use larder_hub::scripting::script_cache::ScriptDigest;
 
 /// Sends the scripts that `requests` need, unless they were sent over this upstream before.
 /// `requests` must be complete.

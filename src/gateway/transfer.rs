@@ -26,7 +26,7 @@ use crate::pool::{UpstreamPool, Watcher};
 use crate::upstream::{Upstream, UpstreamKey};
 use larder_base::slot::Slot;
 use larder_command::cluster::gateway::{Hold, PartTarget};
-use larder_command::core::link::{ClockReadings, LinkMessage, REPLY_TOO_LARGE, Refusal};
+use larder_command::core::gateway_link::{ClockReadings, LinkMessage, REPLY_TOO_LARGE, Refusal};
 use larder_hub::cluster::counters::increment;
 use larder_hub::cluster::fencing::Fence;
 use larder_resp::reply::Proto;

@@ -32,7 +32,7 @@ use larder_cluster::slot_set::{SharedSlotSet, SlotSet};
 use larder_store::key::ShardMap;
 use larder_store::keyspace::Keyspace;
 use larder_store::keyspace::log_signals::LogSignals;
-use larder_store::transfer::changeset::ChangesetNumber;
+use larder_store::replication::changeset::ChangesetNumber;
 
 /// Shorter lists of writes may have several for one slot, because sorting costs more than it saves.
 pub const DEDUPLICATED_WRITES_MIN: usize = 512;

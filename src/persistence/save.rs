@@ -17,9 +17,9 @@ use larder_hub::mailboxes::persistence::{Restriction, SavePace};
 use larder_rdb::item::RESTART_HEADER;
 use larder_rdb::version::RdbVersion;
 use larder_rdb::writer::SnapshotWriter;
-use larder_store::capture::records::RecordBuffer;
-use larder_store::capture::walk::{SnapshotWalk, WalkStep, find_field_ttl_keys};
-use larder_store::compression::exchange::DICTIONARY_FIELD;
+use larder_store::compression::dictionary_exchange::DICTIONARY_FIELD;
+use larder_store::snapshot::records::RecordBuffer;
+use larder_store::snapshot::walk::{SnapshotWalk, WalkStep, find_field_ttl_keys};
 
 /// The auxiliary field with the state of a cluster node that has shut down.
 pub(crate) const NODE_FIELD: &str = "larder-node";

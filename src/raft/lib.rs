@@ -169,10 +169,10 @@ pub enum ConfirmError {
 /// A node's part in the consensus; clones share it.
 #[derive(Clone)]
 pub struct Consensus {
-    shared: Arc<Shared>,
+    shared: Arc<RaftInner>,
 }
 
-struct Shared {
+struct RaftInner {
     id: NodeId,
     storage: RaftStorage,
     transport: Arc<dyn RaftTransport>,
@@ -249,7 +249,7 @@ impl Consensus {
                 watcher,
             });
 
-            let shared = Shared {
+            let shared = RaftInner {
                 id,
                 storage,
                 transport,

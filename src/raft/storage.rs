@@ -40,7 +40,7 @@ const RETRY: Duration = Duration::from_millis(200);
 /// uses it.
 #[derive(Clone)]
 pub struct RaftStorage {
-    shared: Arc<Shared>,
+    shared: Arc<StorageInner>,
 }
 
 /// The thread that writes the state file.
@@ -53,7 +53,7 @@ pub enum WriteMode {
     Blocking(Arc<AtomicU64>),
 }
 
-struct Shared {
+struct StorageInner {
     /// The state and the number of changes to it.
     state: Mutex<(StoredState, u64)>,
     file: Option<(Arc<StateFile>, WriteMode)>,
@@ -105,7 +105,7 @@ impl RaftStorage {
 
     fn new(state: StoredState, file: Option<(Arc<StateFile>, WriteMode)>) -> Self {
         Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(StorageInner {
                 state: Mutex::new((state, 0)),
                 file,
                 flushed_change: tokio::sync::Mutex::new(0),

@@ -2,9 +2,9 @@
 
 use crate::item::{FormatError, Item, KeyRecord};
 use crate::reader::Batch;
-use larder_store::capture::records::RecordBuffer;
 use larder_store::compression::DetachedValue;
-use larder_store::compression::exchange::{DICTIONARY_FIELD, Dictionaries};
+use larder_store::compression::dictionary_exchange::{DICTIONARY_FIELD, Dictionaries};
+use larder_store::snapshot::records::RecordBuffer;
 use larder_store::value::rdb::{self, Dialect, RdbReader, kind};
 
 /// The value of a key of the type [`kind::COMPRESSED`]; `None` if it is invalid, or its dictionary

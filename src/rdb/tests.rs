@@ -10,7 +10,7 @@ use crate::section::{self, SectionReader};
 use crate::version::RdbVersion;
 use crate::writer::SnapshotWriter;
 use larder_base::crc64::{continue_crc64, crc64};
-use larder_store::capture::records::{KeyMeta, RecordBuffer};
+use larder_store::snapshot::records::{KeyMeta, RecordBuffer};
 use larder_store::value::ValueRef;
 use larder_store::value::rdb::{self, Dialect};
 

@@ -8,7 +8,7 @@ use crate::section::{FILE_FIELD, Trailer};
 use crate::version::RdbVersion;
 use larder_base::crc64::continue_crc64;
 use larder_base::slot::SLOT_COUNT;
-use larder_store::capture::records::RecordBuffer;
+use larder_store::snapshot::records::RecordBuffer;
 use larder_store::value::rdb::{opcode, put_text};
 
 /// Bytes from which a section ends after the next record. A damaged byte costs the keys of one

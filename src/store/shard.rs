@@ -12,7 +12,7 @@ use crate::memory::defrag::Defragmenter;
 use crate::memory::object::Object;
 use crate::memory::sparse_slabs::DeletionBurst;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
-use crate::transfer::changeset::ChangesetNumber;
+use crate::replication::changeset::ChangesetNumber;
 use larder_base::limits::DATABASES_MAX;
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
@@ -62,7 +62,7 @@ pub struct Shard {
     pub(super) events_enabled: bool,
     /// Whether databases record modified keys ([`crate::observe::invalidation`]).
     pub(super) modified_keys_enabled: bool,
-    /// Whether a database has a [replication log](crate::transfer).
+    /// Whether a database has a [replication log](crate::replication).
     pub(super) has_log: bool,
     /// Number of the first changeset of the next log. No number is used twice.
     pub(super) next_changeset: ChangesetNumber,

@@ -2,12 +2,12 @@
 //! a new one needs a decision.
 
 use larder::cluster::id::{NODE_ID_BYTES, NodeId};
-use larder::command::core::spec::rules::AckRule;
+use larder::command::core::spec::handling::AckRule;
 use larder::command::families;
 use larder::config::Config;
 use larder::config::choices::WriteAcks;
 use larder::resp::args::OwnedArgs;
-use larder::store::transfer::changeset::ChangesetNumber;
+use larder::store::replication::changeset::ChangesetNumber;
 use support::embedded::EmbeddedServer;
 
 const REPLICA: NodeId = NodeId([1; NODE_ID_BYTES]);

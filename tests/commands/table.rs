@@ -2,16 +2,16 @@
 //! unnecessary one fails the test. `oracle::introspection` compares the table with that of Redis.
 
 use larder::command::core::context::Cx;
-use larder::command::core::keys;
+use larder::command::core::key_positions;
 use larder::command::core::spec::arg::{Arg, ArgType};
 use larder::command::core::spec::category;
 use larder::command::core::spec::flags::{
     DENYOOM, MOVABLEKEYS, NO_MANDATORY_KEYS, READONLY, WRITE,
 };
+use larder::command::core::spec::handling::GatewayRule;
 use larder::command::core::spec::key_spec::{
     BeginSearch, FindKeys, KeySpec, NOT_KEY, OW, RO, RW, UPDATE, VARIABLE_FLAGS,
 };
-use larder::command::core::spec::rules::GatewayRule;
 use larder::command::core::spec::{CommandGroup, Spec};
 use larder::command::families;
 use larder::resp::args::{Args, OwnedArgs};
@@ -383,11 +383,11 @@ fn keys_of(layout: usize, request: &str) -> String {
     let words: Vec<&str> = request.split(' ').collect();
     let owned = OwnedArgs::from_slices(&words);
     let mut found = Vec::new();
-    match keys::for_each_key(&LAYOUTS[layout].0, owned.as_args(), |at, _| {
+    match key_positions::for_each_key(&LAYOUTS[layout].0, owned.as_args(), |at, _| {
         found.push(words[at])
     }) {
         Ok(()) => found.join(" "),
-        Err(keys::MalformedKeys) => "malformed".to_owned(),
+        Err(key_positions::MalformedKeys) => "malformed".to_owned(),
     }
 }
 
@@ -417,9 +417,9 @@ fn key_specs_find_keys() {
         assert_eq!(keys_of(layout, request), expected, "{request}");
     }
     let one = OwnedArgs::from_slices(&["get", "k"]);
-    assert_eq!(keys::first_routing_arg(&LAYOUTS[2].0, one.as_args()), None);
+    assert_eq!(key_positions::first_routing_arg(&LAYOUTS[2].0, one.as_args()), None);
     assert_eq!(
-        keys::first_routing_arg(&LAYOUTS[0].0, one.as_args()),
+        key_positions::first_routing_arg(&LAYOUTS[0].0, one.as_args()),
         Some(1)
     );
 }

@@ -11,7 +11,7 @@ use larder::base::rng::Rng;
 use larder::base::text::counted;
 use larder::persistence::save::SLOTS_FIELD;
 use larder::store::compression::STRING_BYTES_MAX;
-use larder::store::compression::exchange::DICTIONARY_FIELD;
+use larder::store::compression::dictionary_exchange::DICTIONARY_FIELD;
 use support::client::encode;
 use support::compression::NEVER;
 use support::data::{larder, start_loaded, wait_for_info};

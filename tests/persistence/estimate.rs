@@ -6,7 +6,7 @@ use std::process::Command;
 
 use larder::rdb::version::RdbVersion;
 use larder::rdb::writer::SnapshotWriter;
-use larder::store::capture::records::{KeyMeta, RecordBuffer};
+use larder::store::snapshot::records::{KeyMeta, RecordBuffer};
 use larder::store::value::ValueRef;
 use larder::store::value::rdb::{self, Dialect};
 use support::data::{larder, pipeline};

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use larder::command::core::spec::category::DANGEROUS;
 use larder::command::core::spec::flags::{ADMIN, WRITE};
-use larder::command::core::spec::rules::AuditRule;
+use larder::command::core::spec::handling::AuditRule;
 use larder::command::families;
 use support::server::{Server, wait_until};
 

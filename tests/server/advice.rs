@@ -9,9 +9,9 @@ use std::process::Command;
 
 use larder::cache_policy::eviction_policy::Policy;
 use larder::hub::overview::model::Advice;
-use larder::store::curve::SampledKey;
-use larder::store::curve::forecast::{FACTORS, Obstacle, ReadTotals};
 use larder::store::db::{ExpiryUpdate, NewString};
+use larder::store::hit_ratio_curve::SampledKey;
+use larder::store::hit_ratio_curve::forecast::{FACTORS, Obstacle, ReadTotals};
 use larder::store::key::ShardMap;
 use larder::store::keyspace::Keyspace;
 use replay::{ACCEPTED_POINTS, Workload, replay};

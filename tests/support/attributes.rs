@@ -2,7 +2,7 @@
 
 use larder::rdb::value_dump;
 use larder::store::attributes::{AttributesBuf, CacheTag};
-use larder::store::capture::records::put_attributes;
+use larder::store::snapshot::records::put_attributes;
 use larder::store::value::ValueRef;
 
 use crate::client::Client;

@@ -18,7 +18,7 @@ use larder_persistence::redis::follow::source::ReplicationLink;
 use larder_rdb::item::Item;
 use larder_rdb::version::RdbVersion;
 use larder_rdb::writer::SnapshotWriter;
-use larder_store::capture::records::RecordBuffer;
+use larder_store::snapshot::records::RecordBuffer;
 
 /// The part of a snapshot that is written.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -15,8 +15,8 @@ pub mod load;
 use std::cmp::Reverse;
 
 use super::id::NodeId;
-use crate::placement::{Candidate, NO_OWNER};
 use crate::rebalance::heir;
+use crate::slot_placement::{Candidate, NO_OWNER};
 use crate::slot_table::in_sync::NO_REPLICAS;
 use crate::slot_table::{
     Assignment, Member, MembershipState, NewDatabase, Placement, SlotEntry, SlotRange, SlotTable,

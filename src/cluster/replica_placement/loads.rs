@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::placement::{self, Candidate};
+use crate::slot_placement::{self, Candidate};
 use larder_base::slot::SLOT_COUNT;
 
 /// While some nodes have no memory left, the others may exceed their limit by 1/32.
@@ -46,7 +46,7 @@ impl Loads {
     /// zone owns many slots, the nodes of other zones have a higher limit, because all its replicas
     /// are there.
     pub(super) fn new(candidates: &[Candidate], count: usize, spare_slots: u32) -> Self {
-        let quotas = placement::quotas(candidates);
+        let quotas = slot_placement::quotas(candidates);
         let has_weight = candidates.iter().filter(|candidate| candidate.weight > 0);
         let mut zones: Vec<u64> = has_weight.map(|candidate| candidate.zone).collect();
         zones.sort_unstable();

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 
 use self::loads::{Group, Loads};
 use self::partners::Run;
-use crate::placement::{Candidate, NO_OWNER};
+use crate::slot_placement::{Candidate, NO_OWNER};
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::slot::SLOT_COUNT;
 use larder_base::sort::ColdSort;
@@ -76,7 +76,7 @@ pub(crate) fn place_replicas(
         loads.avoid_full_nodes(out_of_memory);
     }
 
-    let empty = Placement {
+    let empty = DraftPlacement {
         parts,
         loads,
         runs: &runs,
@@ -95,7 +95,7 @@ pub(crate) fn place_replicas(
 
 /// Consecutive slots of a stripe with the same run and the same present replicas.
 #[derive(Clone)]
-struct Part {
+struct StripePart {
     group: Group,
     start: usize,
     run: usize,
@@ -110,7 +110,7 @@ fn cut(
     present: &[[u16; REPLICAS_MAX]],
     nodes: usize,
     runs_per_owner: usize,
-) -> (Vec<Part>, Vec<Run>) {
+) -> (Vec<StripePart>, Vec<Run>) {
     let new_group = |owner: usize| Group {
         owner: owner as u16,
         slots: 0,
@@ -128,7 +128,7 @@ fn cut(
         owned[owner] += 1;
     }
 
-    let mut parts: Vec<Part> = Vec::new();
+    let mut parts: Vec<StripePart> = Vec::new();
     let mut passed = vec![0; nodes];
     for (slot, owner) in owned_slots() {
         let run = owner * runs_per_owner + passed[owner] * runs_per_owner / owned[owner];
@@ -138,7 +138,7 @@ fn cut(
             (end, last.run, last.present) == (slot, run, present)
         });
         if !is_continued || slot.is_multiple_of(STRIPE_SLOTS as usize) {
-            parts.push(Part {
+            parts.push(StripePart {
                 group: new_group(owner),
                 start: slot,
                 run,
@@ -205,14 +205,14 @@ struct Cost {
 }
 
 #[derive(Clone)]
-struct Placement<'a> {
-    parts: Vec<Part>,
+struct DraftPlacement<'a> {
+    parts: Vec<StripePart>,
     loads: Loads,
     runs: &'a [Run],
     runs_per_owner: usize,
 }
 
-impl Placement<'_> {
+impl DraftPlacement<'_> {
     /// Chooses the missing replicas of all parts from each source in turn.
     fn filled_from(&self, sources: &[Source]) -> Self {
         let mut filled = self.clone();
@@ -228,7 +228,7 @@ impl Placement<'_> {
         filled
     }
 
-    fn best_choice(&self, part: &Part, source: Source) -> Option<Choice> {
+    fn best_choice(&self, part: &StripePart, source: Source) -> Option<Choice> {
         let owner = part.group.owner;
         let partners = &self.runs[part.run].group.replicas;
         let has_surplus = || {
@@ -271,7 +271,7 @@ impl Placement<'_> {
 
     fn cost(&self) -> Cost {
         let mut copies = vec![BTreeMap::<u16, u32>::new(); self.loads.nodes.len()];
-        for Part { group, .. } in &self.parts {
+        for StripePart { group, .. } in &self.parts {
             for replica in &group.replicas {
                 *copies[usize::from(group.owner)]
                     .entry(*replica)
@@ -299,7 +299,7 @@ impl Placement<'_> {
 
     fn by_slot(self) -> Vec<[u16; REPLICAS_MAX]> {
         let mut placed = vec![[NO_OWNER; REPLICAS_MAX]; SLOT_COUNT];
-        for Part {
+        for StripePart {
             mut group, start, ..
         } in self.parts
         {

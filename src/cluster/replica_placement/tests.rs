@@ -6,7 +6,7 @@ use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, any, prop_assert, prop_assert_eq, proptest};
 
 use super::{Partners, Rebalance, place_replicas};
-use crate::placement::{self, Candidate, NO_OWNER};
+use crate::slot_placement::{self, Candidate, NO_OWNER};
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::rng::Rng;
 use larder_base::slot::SLOT_COUNT;
@@ -55,7 +55,7 @@ fn loads(nodes: usize, placed: &[[u16; REPLICAS_MAX]]) -> Vec<usize> {
 #[test]
 fn a_node_without_memory_keeps_its_replicas_and_the_others_take_a_few_more() {
     let candidates = candidates(5, 1);
-    let owners = placement::place(&[], &candidates);
+    let owners = slot_placement::place(&[], &candidates);
     let placed = place_replicas(&owners, &candidates, 1, &[], NOW, Partners::Two);
     let before = loads(5, &placed);
     for (missing, is_avoided) in [(160, true), (1_600, false)] {
@@ -107,7 +107,7 @@ fn replicas_are_balanced_and_stay() {
     ] {
         let name = format!("{nodes} nodes in {zones} zones, {count} replicas");
         let candidates = candidates(nodes, zones);
-        let owners = placement::place(&[], &candidates);
+        let owners = slot_placement::place(&[], &candidates);
         let placed = place_replicas(&owners, &candidates, count, &[], NOW, Partners::Two);
         let fair = SLOT_COUNT as f64 * count as f64 / f64::from(nodes);
         let highest = loads(nodes as usize, &placed)
@@ -148,7 +148,7 @@ fn with_one_partner_all_slots_of_a_primary_have_the_same_replicas() {
         let name = format!("{nodes} nodes in {zones} zones, {count} replicas");
         let mut candidates = candidates(nodes, zones);
         candidates.sort_by_key(|candidate| candidate.zone);
-        let owners = placement::place(&[], &candidates);
+        let owners = slot_placement::place(&[], &candidates);
         let placed = place_replicas(&owners, &candidates, count, &[], NOW, Partners::One);
         assert_eq!(
             owners.iter().zip(&placed).collect::<BTreeSet<_>>().len(),
@@ -204,7 +204,7 @@ impl Scene {
     }
 
     fn settle(&mut self) -> usize {
-        let owners = placement::place(&self.owners, &self.candidates);
+        let owners = slot_placement::place(&self.owners, &self.candidates);
         for ((old, new), places) in self.owners.iter().zip(&owners).zip(&mut self.placed) {
             // The former owner of a slot keeps its copy.
             if old != new {

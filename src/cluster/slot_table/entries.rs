@@ -3,7 +3,7 @@
 
 use super::in_sync::NO_REPLICAS;
 use super::{SlotRange, SlotTable};
-use crate::placement::NO_OWNER;
+use crate::slot_placement::NO_OWNER;
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::slot::SLOT_COUNT;
 

@@ -10,7 +10,7 @@ use super::in_sync::NO_REPLICAS;
 use super::stopped::StoppedCopies;
 use super::{Absence, ChangeError, Member, MembershipState, SlotTable};
 use crate::id::{ClusterId, NodeId, NodeProcess};
-use crate::placement::NO_OWNER;
+use crate::slot_placement::NO_OWNER;
 use larder_base::clock::UnixTime;
 use larder_base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
 use larder_base::sort::ColdSort;

@@ -38,7 +38,7 @@ use serde::{Deserialize, Serialize};
 
 use super::generation::Generation;
 use super::id::{ClusterId, NodeId, NodeProcess};
-use crate::placement::{Candidate, NO_OWNER};
+use crate::slot_placement::{Candidate, NO_OWNER};
 use crate::slot_set::SlotSet;
 use in_sync::ReplicaChange;
 use larder_base::limits::REPLICAS_MAX;

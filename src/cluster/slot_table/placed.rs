@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::entries::SlotEntry;
 use super::{ChangeError, Member, SlotTable};
 use crate::id::NodeId;
-use crate::placement::NO_OWNER;
+use crate::slot_placement::NO_OWNER;
 use crate::slot_set::SlotSet;
 use larder_base::clock::UnixTime;
 

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use crate::core::client_line::client_line;
 use crate::core::context::WorkerState;
-use crate::core::keys;
+use crate::core::key_positions;
 use crate::core::registry::{self, Command};
 use crate::core::session::{Closing, Session};
 use crate::core::spec::flags::NO_AUTH;
+use crate::core::spec::handling::{ChannelArgs, MultiRule, SentinelRule};
 use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeyFlags, UPDATE};
-use crate::core::spec::rules::{ChannelArgs, MultiRule, SentinelRule};
 use crate::core::wait::Progress;
 use crate::dispatch::redact::REDACTED;
 use larder_base::clock::UnixTime;
@@ -431,7 +431,7 @@ fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Op
     let is_denied = has_hidden_keys && !selector.has_all_keys(permission::READ);
     let mut denied_key = is_denied.then(|| pattern_option(args).unwrap_or(1));
     // The handler refuses a request whose other keys cannot be found.
-    let _ = keys::for_each_key(spec, args, |at, flags| {
+    let _ = key_positions::for_each_key(spec, args, |at, flags| {
         denied_key = denied_key.or_else(|| (!has_key(selector, &args[at], flags)).then_some(at));
     });
     if let Some(at) = denied_key {

@@ -5,7 +5,7 @@ use crate::acl::manage::{deluser, load, save, setuser};
 use crate::admin::introspect::help_row;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, Flags, LOADING, NOSCRIPT, STALE};
-use crate::core::spec::rules::{AuditRule, SentinelRule};
+use crate::core::spec::handling::{AuditRule, SentinelRule};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::dispatch::redact;
 use larder_resp::reply_schema::Schema;

@@ -12,7 +12,7 @@ use crate::core::session::{Closing, ReplyMode};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::category::CONNECTION;
 use crate::core::spec::flags::{ADMIN, ALLOW_BUSY, Flags, LOADING, NOSCRIPT, STALE};
-use crate::core::spec::rules::SentinelRule;
+use crate::core::spec::handling::SentinelRule;
 use crate::core::spec::{CommandGroup, Spec};
 use larder_base::clock::UnixTime;
 use larder_base::num::parse_i64;

@@ -10,7 +10,7 @@ use crate::cache::rule_effects;
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, LOADING, NOSCRIPT, STALE};
-use crate::core::spec::rules::AuditRule;
+use crate::core::spec::handling::AuditRule;
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::elements::checked_pattern;
 use crate::dispatch::locks;

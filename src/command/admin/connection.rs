@@ -13,7 +13,7 @@ use crate::core::context::Cx;
 use crate::core::session::{Closing, ReplyMode};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ALLOW_BUSY, FAST, Flags, LOADING, NO_AUTH, NOSCRIPT, STALE};
-use crate::core::spec::rules::{GatewayRule, MultiRule, SentinelRule};
+use crate::core::spec::handling::{GatewayRule, MultiRule, SentinelRule};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::keyspace;
 use crate::dispatch::{redact, restrictions};

@@ -8,7 +8,7 @@ use crate::core::context::Cx;
 use crate::core::cover::Cover;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, WRITE};
-use crate::core::spec::rules::{CoverMerge, GatewayRule};
+use crate::core::spec::handling::{CoverMerge, GatewayRule};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::dispatch::locks;
 use larder_base::limits::FLUSHED_IN_PLACE_MAX;

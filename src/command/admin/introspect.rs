@@ -5,13 +5,13 @@
 //! and categories as simple strings.
 
 use crate::core::context::Cx;
-use crate::core::keys;
+use crate::core::key_positions;
 use crate::core::registry::{self, Command};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::category::{self, Categories};
 use crate::core::spec::flags::{FLAG_NAMES, LOADING, NO_MANDATORY_KEYS, STALE};
+use crate::core::spec::handling::{GatewayRule, SentinelRule};
 use crate::core::spec::key_spec::{BeginSearch, FindKeys, KEY_FLAG_NAMES, KeyFlags, KeySpec};
-use crate::core::spec::rules::{GatewayRule, SentinelRule};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::elements::checked_pattern;
 use larder_base::glob;
@@ -346,7 +346,7 @@ fn request_keys(request: Args<'_>) -> Result<Vec<(usize, KeyFlags)>, Error> {
         return Err(Error::InvalidCommandArity);
     }
     let mut found = Vec::new();
-    let all = keys::for_each_key(entry.spec, request, |at, flags| found.push((at, flags)));
+    let all = key_positions::for_each_key(entry.spec, request, |at, flags| found.push((at, flags)));
     if all.is_err() {
         found.clear();
     }

@@ -5,7 +5,7 @@ use crate::acl::check::denial;
 use crate::core::context::Cx;
 use crate::core::registry::{self, Command};
 use crate::core::spec::flags::{ADMIN, ALLOW_BUSY, LOADING, NO_MULTI, NOSCRIPT, STALE};
-use crate::core::spec::rules::GatewayRule;
+use crate::core::spec::handling::GatewayRule;
 use crate::core::spec::{CommandGroup, Spec};
 use larder_base::wait::Wait;
 use larder_hub::security::user::User;

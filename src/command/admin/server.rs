@@ -11,7 +11,7 @@ use crate::core::context::Cx;
 use crate::core::session::Origin;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, FAST, LOADING, NOSCRIPT, READONLY, STALE};
-use crate::core::spec::rules::{GatewayRule, NodeMerge};
+use crate::core::spec::handling::{GatewayRule, NodeMerge};
 use crate::core::spec::{CommandGroup, Spec, category};
 use crate::core::wait::Progress;
 use crate::dispatch::acks;

@@ -2,7 +2,7 @@
 
 use crate::admin::introspect::help_row;
 use crate::core::context::Cx;
-use crate::core::keys;
+use crate::core::key_positions;
 use crate::core::registry::Command;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, LOADING, SKIP_SLOWLOG, STALE};
@@ -168,7 +168,7 @@ fn push(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, took_us: u64) {
 
 fn summary(command: &Command, args: Args<'_>) -> String {
     let name = command.full_name.replace('|', " ").to_ascii_uppercase();
-    match keys::first_routing_arg(command.spec, args).and_then(|at| args.get(at)) {
+    match key_positions::first_routing_arg(command.spec, args).and_then(|at| args.get(at)) {
         Some(key) => format!("{name} {}", printable(key)),
         None => name,
     }

@@ -8,7 +8,7 @@ use crate::core::client_line::redirect_of;
 use crate::core::context::Cx;
 use crate::core::session::{CachingMode, CachingState, Session};
 use crate::core::spec::arg::Arg;
-use crate::core::spec::rules::SentinelRule;
+use crate::core::spec::handling::SentinelRule;
 use crate::core::spec::{CommandGroup, Spec};
 use crate::dispatch::invalidation::{collect_invalidations, send_invalidations};
 use larder_base::num::parse_i64;

@@ -10,12 +10,12 @@ use crate::cache::refresh::is_refresh_time;
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{BLOCKING, FAST, WRITE};
+use crate::core::spec::handling::{AckRule, TimeoutArg};
 use crate::core::spec::key_spec::{ACCESS, KeySpec, RW, UPDATE};
-use crate::core::spec::rules::{AckRule, TimeoutArg};
 use crate::core::spec::{CommandGroup, Spec};
-use crate::core::wait::pending::FillWait;
+use crate::core::wait::blocked::FillWait;
 use crate::data::string::{get_string, write_value};
-use crate::dispatch::wait::{self, FillOutcome};
+use crate::dispatch::block_client::{self, FillOutcome};
 use larder_base::clock::millis;
 use larder_base::num::parse_u64;
 use larder_hub::cache::key_shapes::WAIT_MAX;
@@ -123,7 +123,7 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         )));
     }
 
-    if wait::has_waited(cx) {
+    if block_client::has_waited(cx) {
         cx.data.stop_counting_reads();
     }
 
@@ -167,7 +167,7 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     });
     write_value(cx.reply, db, found);
 
-    if wait::has_waited(cx) {
+    if block_client::has_waited(cx) {
         // A waiter that gets the fill lease has not timed out: it is the only one to load.
         cx.count_wait(
             rule,
@@ -177,7 +177,7 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
     if !gets_fill_lease {
         // A stale value, or one from another client's fill, saves this caller a load of its own.
-        if found.is_some() && (fresh.is_none() || wait::has_waited(cx)) {
+        if found.is_some() && (fresh.is_none() || block_client::has_waited(cx)) {
             cx.worker.stats.saved_loads.add(1);
         }
         cx.reply.null();
@@ -221,7 +221,7 @@ fn waits_for_holder(
         recheck_ms: fill_lease.terms.period.end_ms(),
         ends_at_input: false,
     };
-    let outcome = wait::wait_for_fill(cx, &[key.bytes], wait_ms, fill)?;
+    let outcome = block_client::wait_for_fill(cx, &[key.bytes], wait_ms, fill)?;
     if outcome == FillOutcome::Provisional {
         cx.reply.array(3);
         cx.reply.bulk_str("miss");

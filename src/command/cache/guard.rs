@@ -12,9 +12,9 @@
 use crate::cache::fill::{fill_lease_ms, open_fill_lease};
 use crate::cache::refresh::refreshes_early;
 use crate::core::context::Cx;
-use crate::core::wait::pending::FillWait;
+use crate::core::wait::blocked::FillWait;
 use crate::data::string::{require_string, write_value};
-use crate::dispatch::wait::{self, FillOutcome};
+use crate::dispatch::block_client::{self, FillOutcome};
 use larder_base::clock::millis;
 use larder_cache_policy::prefix_rules::counts::cost_percentile_ms;
 use larder_cache_policy::prefix_rules::lookup::Rule;
@@ -43,7 +43,7 @@ pub(crate) enum GuardedRead {
 pub(crate) fn concerns_hits(cx: &Cx<'_>) -> bool {
     cx.data
         .rules
-        .is_some_and(|rules| rules.has_refresh() || wait::has_waited(cx))
+        .is_some_and(|rules| rules.has_refresh() || block_client::has_waited(cx))
 }
 
 /// Runs GET, if GUARD [concerns its hits](concerns_hits).
@@ -65,7 +65,7 @@ pub(crate) fn get(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<(), Error> {
 /// `WRONGTYPE`.
 #[inline(always)]
 pub(crate) fn read(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedRead, Error> {
-    if !wait::has_waited(cx)
+    if !block_client::has_waited(cx)
         && let Some(found) = cx.data.get(key)
     {
         return require_string(cx, key, Some(found)).map(GuardedRead::Entry);
@@ -87,7 +87,7 @@ pub(crate) fn read_after_miss(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedR
         return Ok(GuardedRead::Waiting);
     }
     let mut found = None;
-    if wait::has_waited(cx) {
+    if block_client::has_waited(cx) {
         cx.data.stop_counting_reads();
         found = cx.data.get(key);
     }
@@ -102,11 +102,11 @@ pub(crate) fn read_after_miss(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedR
 /// each.
 ///
 /// # Errors
-/// As [`wait::wait_for_fill`].
+/// As [`block_client::wait_for_fill`].
 #[inline(never)]
 pub(crate) fn mget(cx: &mut Cx<'_>, names: Args<'_>) -> Result<(), Error> {
     let outcome = wait_for_keys(cx, names.iter())?;
-    if wait::has_waited(cx) {
+    if block_client::has_waited(cx) {
         cx.data.stop_counting_reads();
     }
     let mark = cx.reply.mark();
@@ -146,7 +146,7 @@ fn wait_for_keys<'k>(
     if awaited.is_empty() || cx.session.has_forwarded() {
         return Ok(FillOutcome::Unawaited);
     }
-    let outcome = wait::wait_for_fill(
+    let outcome = block_client::wait_for_fill(
         cx,
         &awaited,
         millis(WAIT_MAX),
@@ -155,7 +155,7 @@ fn wait_for_keys<'k>(
             ends_at_input: true,
         },
     )?;
-    if outcome != FillOutcome::Unawaited && !wait::has_waited(cx) {
+    if outcome != FillOutcome::Unawaited && !block_client::has_waited(cx) {
         for name in awaited {
             let key = cx.data.key(name);
             if let Some(fill_lease) = cx.data.db(&key).fill_leases().get_mut(name) {
@@ -190,7 +190,7 @@ fn wait_period(cx: &mut Cx<'_>, key: &Key<'_>) -> Option<Period> {
 /// Records a read that gets its reply now.
 #[inline(always)]
 fn finish_read(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) {
-    let has_waited = wait::has_waited(cx);
+    let has_waited = block_client::has_waited(cx);
     if (found.is_none() || has_waited)
         && let Some(rule) = cx.guarding_rule(key)
     {

@@ -7,7 +7,7 @@ use crate::acl::check::key_reader;
 use crate::admin::introspect::help_row;
 use crate::core::context::Cx;
 use crate::core::spec::flags::{ADMIN, NOSCRIPT};
-use crate::core::spec::rules::{GatewayRule, NodeMerge};
+use crate::core::spec::handling::{GatewayRule, NodeMerge};
 use crate::core::spec::{CommandGroup, Spec};
 use larder_hub::stats::usage::HOT_KEYS_MAX;
 use larder_resp::args::Args;

@@ -14,7 +14,7 @@ use crate::core::context::Cx;
 use crate::core::cover::Cover;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{NO_MULTI, NOSCRIPT, WRITE};
-use crate::core::spec::rules::{AuditRule, GatewayRule};
+use crate::core::spec::handling::{AuditRule, GatewayRule};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::core::wait::Progress;
 use crate::core::wait::RunningPurge;

@@ -8,12 +8,12 @@
 //! The writes of an import stay as their source has made them.
 
 use crate::core::context::Cx;
-use crate::core::keys;
+use crate::core::key_positions;
 use crate::core::registry::Command;
 use crate::core::session::{Session, Transaction};
 use crate::core::spec::flags::DENYOOM;
+use crate::core::spec::handling::GatewayRule;
 use crate::core::spec::key_spec::{OW, RW};
-use crate::core::spec::rules::GatewayRule;
 use larder_base::num::parse_i64;
 use larder_cache_policy::memory_budget::SHARE_PERCENT;
 use larder_config::Config;
@@ -42,7 +42,7 @@ pub(crate) fn call_handler(
     let mut result = (command.handler)(cx, args);
     if result.is_ok() && cx.data.dirty != dirty && !is_import(cx.session) {
         // The handler has accepted the keys.
-        let _ = keys::for_each_key(command.spec, args, |at, flags| {
+        let _ = key_positions::for_each_key(command.spec, args, |at, flags| {
             // EXPIRE, PERSIST and GETEX write no value.
             let is_new_value = command.spec.has(DENYOOM) || flags & OW != 0;
             if flags & (RW | OW) != 0 && limit_ttl(cx, &args[at], is_new_value).is_err() {
@@ -155,7 +155,7 @@ pub(crate) fn reject_pinned_keys(
 ) -> Result<(), Error> {
     let mut result = Ok(());
     // The handler rejects malformed keys.
-    let _ = keys::for_each_key(command.spec, args, |at, flags| {
+    let _ = key_positions::for_each_key(command.spec, args, |at, flags| {
         if flags & (RW | OW) != 0 && result.is_ok() {
             result = reject_if_pinned(hub, session, db, &args[at]);
         }

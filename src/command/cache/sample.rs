@@ -1,15 +1,15 @@
-//! Samples the keys of requests, for HOTKEYS, PREFIX STATS and the [curve](larder_store::curve) of
+//! Samples the keys of requests, for HOTKEYS, PREFIX STATS and the [curve](larder_store::hit_ratio_curve) of
 //! hit ratios.
 
 use std::cell::Cell;
 
 use crate::core::context::Cx;
-use crate::core::keys;
+use crate::core::key_positions;
 use crate::core::spec::key_spec::{DELETE, OW, RO, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use larder_hub::stats::usage::{KeyUse, ReadSample};
 use larder_resp::args::Args;
-use larder_store::curve::SampledKey;
+use larder_store::hit_ratio_curve::SampledKey;
 use larder_store::key::Key;
 
 /// Of a request with more arguments, only some keys are sampled, with a greater weight.
@@ -34,7 +34,7 @@ pub(crate) fn begin<'a>(cx: &mut Cx<'a>, spec: &Spec, args: Args<'_>) -> Option<
     let shard_map = hub.keyspace.shard_map();
 
     // A command whose keys are unknown will fail.
-    let _ = keys::for_each_key(spec, args, |at, flags| {
+    let _ = key_positions::for_each_key(spec, args, |at, flags| {
         number += 1;
         let Some(bytes) = args.get(at).filter(|_| number.is_multiple_of(stride)) else {
             return;
@@ -92,7 +92,7 @@ pub(crate) fn simulate_write(cx: &Cx<'_>, spec: &Spec, args: &Args<'_>) {
 fn simulate_keys(cx: &Cx<'_>, spec: &Spec, args: Args<'_>) {
     let curve = &cx.hub.keyspace.curve;
     // The keys of a write that has succeeded are well-formed.
-    let _ = keys::for_each_key(spec, args, |at, flags| {
+    let _ = key_positions::for_each_key(spec, args, |at, flags| {
         let Some(bytes) = args.get(at).filter(|_| flags & RO == 0) else {
             return;
         };

@@ -1,8 +1,8 @@
 //! CLUSTER DATABASES and MOVE-DATABASE: the places of the whole databases, which the slot map for
 //! clients leaves out.
 
-use super::admin::submit;
 use super::keys::count_entries;
+use super::manage::submit;
 use super::require_cluster;
 use super::state::{unknown_node, write_integer_field, write_text_field};
 use crate::core::context::Cx;

@@ -11,15 +11,15 @@
 //! - `topology`: SLOTS, SHARDS and NODES
 //! - `state`: INFO, MYID, LINKS and the other reports on this node
 //! - `keys`: KEYSLOT, COUNTKEYSINSLOT, GETKEYSINSLOT and SLOT-STATS
-//! - `admin`: DRAIN, UNDRAIN, RECOVER and SET-REPLICAS
+//! - `manage`: DRAIN, UNDRAIN, RECOVER and SET-REPLICAS
 //! - `databases`: DATABASES and MOVE-DATABASE
 //! - `sentinel`: the command SENTINEL
 //! - `gateway`: decides which requests of a gateway's client run on this node
 
-mod admin;
 mod databases;
 pub mod gateway;
 mod keys;
+mod manage;
 pub(crate) mod sentinel;
 mod specs;
 mod state;

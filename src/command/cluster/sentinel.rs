@@ -8,7 +8,7 @@ use crate::cluster::{is_leased, my_id};
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ALLOW_BUSY, LOADING, NOSCRIPT, STALE};
-use crate::core::spec::rules::SentinelRule;
+use crate::core::spec::handling::SentinelRule;
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::elements::checked_pattern;
 use larder_base::glob;

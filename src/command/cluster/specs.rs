@@ -2,7 +2,7 @@
 //! SET-REPLICAS, DATABASES, MOVE-DATABASE and GETSLOTMIGRATIONS do not exist in Redis 7.
 
 use super::{databases, keys, state, topology};
-use crate::cluster::admin;
+use crate::cluster::manage;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, Flags, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
@@ -167,7 +167,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         .finish(),
     own_spec(
         "drain",
-        admin::drain,
+        manage::drain,
         -2,
         "Starts to move all slots off a node (by default this one), which then leaves the cluster.",
     )
@@ -176,7 +176,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
     .finish(),
     own_spec(
         "undrain",
-        admin::undrain,
+        manage::undrain,
         -2,
         "Cancels the drain of a node (by default this one), which joins again if it has left.",
     )
@@ -185,7 +185,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
     .finish(),
     own_spec(
         "recover",
-        admin::recover,
+        manage::recover,
         -2,
         "Rebuilds the cluster from this node's slot table after most voters are lost for good.",
     )
@@ -195,7 +195,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
     .finish(),
     own_spec(
         "set-replicas",
-        admin::set_replicas,
+        manage::set_replicas,
         3,
         "Sets the number of replicas of each slot, from 0 to 3, for the whole cluster.",
     )
@@ -250,7 +250,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
     unsupported_spec("replicate", 3, "3.0.0", "Not supported: the cluster places the replicas.", NODE_ID),
     base_spec(
         "reset",
-        admin::unsupported,
+        manage::unsupported,
         -2,
         ADMIN | STALE | NOSCRIPT,
         "3.0.0",
@@ -280,7 +280,7 @@ pub(crate) const SUBCOMMANDS: &[Spec] = &[
         "Not supported: the cluster moves slots with their keys; see CLUSTER GETSLOTMIGRATIONS.",
         &[Arg::integer("slot"), Arg::one_of("subcommand", SETSLOT)],
     ),
-    base_spec("help", admin::help, 2, LOADING | STALE, "5.0.0", "Lists the subcommands.")
+    base_spec("help", manage::help, 2, LOADING | STALE, "5.0.0", "Lists the subcommands.")
         .reply(Schema::Array(&Schema::Simple))
         .finish(),
 ];
@@ -411,7 +411,7 @@ const fn unsupported_spec(
     summary: &'static str,
     args: &'static [Arg],
 ) -> Spec {
-    admin_spec(name, admin::unsupported, arity, since, summary)
+    admin_spec(name, manage::unsupported, arity, since, summary)
         .args(args)
         .reply(Schema::Nothing)
         .finish()

@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::core::data::Data;
+use crate::core::database::Data;
 use crate::core::registry::{Command, LastCommand};
 use crate::core::session::Session;
 
-use crate::core::wait::pending::PendingWait;
+use crate::core::wait::blocked::PendingWait;
 use crate::dispatch::prefetch::Lookahead;
 use larder_base::clock::{Clock, MonoTime, UnixTime};
 use larder_base::rng::Rng;

@@ -12,7 +12,7 @@
 //! and after the replicas have its writes.
 //!
 //! A handler calls [`Cover::begin`] before its work and [`Cover::finish`] after it. Its row has
-//! [`GatewayRule::AllSlots`](crate::core::spec::rules::GatewayRule::AllSlots).
+//! [`GatewayRule::AllSlots`](crate::core::spec::handling::GatewayRule::AllSlots).
 
 use crate::core::context::Cx;
 use larder_base::slot::ALL_SLOTS_COUNT;

@@ -178,7 +178,7 @@ mod tests {
     use larder_hub::clients::{Client, signal};
     use larder_hub::replication::{DEDUPLICATED_WRITES_MIN, Replication, WritePosition};
     use larder_store::key::ShardMap;
-    use larder_store::transfer::changeset::ChangesetNumber;
+    use larder_store::replication::changeset::ChangesetNumber;
 
     const NODE: NodeId = NodeId([1; 20]);
 

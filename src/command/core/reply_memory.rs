@@ -8,10 +8,10 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::core::context::Cx;
-use crate::core::link::REPLY_TOO_LARGE;
+use crate::core::gateway_link::REPLY_TOO_LARGE;
 use crate::core::registry;
 use crate::core::spec::flags::{READONLY, WRITE};
-use crate::core::spec::rules::MultiRule;
+use crate::core::spec::handling::MultiRule;
 use larder_base::limits::READ_MIN_BYTES;
 use larder_base::wait::RetryReason;
 use larder_hub::clients::{Client, flag};

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::core::gateway_link::LinkSession;
 use crate::core::gateway_session::GatewaySession;
-use crate::core::link::LinkSession;
 use crate::core::registry::Command;
 use crate::core::replicated_writes::ReplicatedWrites;
 use crate::core::subscriptions::Subscriptions;
 use crate::core::wait::{Progress, QueuePlace, WaitingRequest};
 use larder_base::clock::RunTime;
 use larder_base::slot::Slot;
-use larder_cluster::gateway_order::Order;
+use larder_cluster::gateway_request_order::Order;
 use larder_cluster::slot_table::ClientNetwork;
 use larder_config::Config;
 use larder_hub::clients::{Client, flag};

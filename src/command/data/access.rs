@@ -5,7 +5,7 @@
 //! the values together ([`Data::peek_value`]).
 
 use crate::core::context::Cx;
-use crate::core::data::Data;
+use crate::core::database::Data;
 use crate::core::spec::key_spec::KeySpec;
 use crate::data::growth;
 use larder_config::Config;

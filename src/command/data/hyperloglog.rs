@@ -8,8 +8,8 @@
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, DENYOOM, FAST, MAY_REPLICATE, READONLY, WRITE};
+use crate::core::spec::handling::GatewayRule;
 use crate::core::spec::key_spec::{ACCESS, INSERT, KeySpec, RO, RW};
-use crate::core::spec::rules::GatewayRule;
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::string::{find_string, get_string, string_bytes};

@@ -15,8 +15,8 @@ use bytes::Bytes;
 
 use crate::core::context::Cx;
 use crate::core::cover::Cover;
-use crate::core::data::Data;
-use crate::core::link::REPLY_TOO_LARGE;
+use crate::core::database::Data;
+use crate::core::gateway_link::REPLY_TOO_LARGE;
 use crate::core::reply_memory::NO_ROOM;
 use crate::core::wait::KeyListing;
 use crate::core::wait::Progress;

@@ -31,7 +31,7 @@ use crate::core::cover::Cover;
 use crate::core::options::Options;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, READONLY};
-use crate::core::spec::rules::{CoverMerge, GatewayRule, NodeMerge};
+use crate::core::spec::handling::{CoverMerge, GatewayRule, NodeMerge};
 use crate::core::spec::{CommandGroup, Spec, category};
 use crate::data::elements::checked_pattern;
 use crate::data::elements::parse_scan_cursor;

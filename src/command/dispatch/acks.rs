@@ -19,12 +19,12 @@ use smallvec::SmallVec;
 
 use crate::cache::rule_effects::may_evict;
 use crate::core::context::{Cx, WorkerLocal, WorkerState};
-use crate::core::keys;
+use crate::core::key_positions;
 use crate::core::registry::Command;
 use crate::core::replicated_writes::ReplicatedWrites;
 use crate::core::session::Session;
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
-use crate::core::spec::rules::MultiRule;
+use crate::core::spec::handling::MultiRule;
 use crate::core::spec::{CommandGroup, Spec};
 use larder_base::slot::Slot;
 use larder_cluster::routing::RoutingView;
@@ -34,8 +34,8 @@ use larder_hub::Hub;
 use larder_hub::replication::WritePosition;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
+use larder_store::replication::changeset::ChangesetNumber;
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::changeset::ChangesetNumber;
 
 /// Notes the writes of a command, whose shards must still be locked, if other nodes replicate this
 /// one.
@@ -153,7 +153,7 @@ fn note_slots(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> bool {
     // A script has not declared the key.
     let mut slots = SmallVec::<[Slot; 4]>::new();
     // A command whose keys are unknown has touched none.
-    let _ = keys::for_each_key(command.spec, args, |at, _| {
+    let _ = key_positions::for_each_key(command.spec, args, |at, _| {
         slots.extend(args.get(at).map(|key| cx.data.key(key).slot));
     });
 
@@ -318,7 +318,7 @@ pub(crate) fn check(
 
     let mut result = Ok(());
     // A command whose keys are unknown will fail.
-    let _ = keys::for_each_key(spec, args, |at, _| {
+    let _ = key_positions::for_each_key(spec, args, |at, _| {
         let slot = shard_map.slot_of(&args[at]);
         if result.is_err() || !view.is_local(slot) {
             return;

@@ -3,9 +3,9 @@
 use std::mem::replace;
 
 use crate::core::context::Cx;
-use crate::core::keys;
+use crate::core::key_positions;
 use crate::core::registry::Command;
-use crate::core::spec::rules::AuditRule;
+use crate::core::spec::handling::AuditRule;
 use crate::core::wait::Progress;
 use crate::dispatch::redact;
 use larder_hub::security::audit::AuditEvent;
@@ -100,7 +100,7 @@ fn describe(command: &Command, args: Args<'_>, is_setting: bool) -> String {
     };
     let mut key_positions = Vec::new();
     // A request whose keys cannot be found has failed.
-    let _ = keys::for_each_key(spec, args, |at, _| {
+    let _ = key_positions::for_each_key(spec, args, |at, _| {
         if at < shown {
             key_positions.push(at);
         }

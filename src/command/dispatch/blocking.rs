@@ -1,6 +1,6 @@
 //! Blocked clients: runs their commands again when a key changes.
 //!
-//! [`wait`](crate::dispatch::wait) describes how a client blocks. The worker that changes one of
+//! [`wait`](crate::dispatch::block_client) describes how a client blocks. The worker that changes one of
 //! its keys runs the [`ParkedCommand`] again. It does so before it sends its own reply, so the
 //! order equals Redis's: keys by time of change, then clients by time of arrival.
 
@@ -9,7 +9,7 @@ use crate::acl::check::AclRequest;
 use crate::core::context::WorkerLocal;
 use crate::core::registry::Command;
 use crate::core::session::{RunMode, Session};
-use crate::core::wait::pending::TimeoutReply;
+use crate::core::wait::blocked::TimeoutReply;
 use crate::dispatch::run::{AdmittedRequest, CommandOutcome, run};
 use larder_base::slot::Slot;
 use larder_hub::Hub;

@@ -13,7 +13,7 @@ use crate::core::context::WorkerLocal;
 use crate::core::registry::{self, Command};
 use crate::core::session::{Closing, ReplyMode, Session};
 use crate::core::spec::flags::DENYOOM;
-use crate::core::spec::rules::MultiRule;
+use crate::core::spec::handling::MultiRule;
 use crate::data::growth;
 use crate::dispatch::route::{self, AdmitError};
 use crate::dispatch::run::{AdmittedRequest, run};

@@ -6,7 +6,7 @@
 //! its reply, or that of EXEC.
 
 use crate::core::context::Cx;
-use crate::core::keys;
+use crate::core::key_positions;
 use crate::core::registry::Command;
 use crate::core::session::ReplyMode;
 use crate::core::spec::CommandGroup;
@@ -30,7 +30,7 @@ pub(crate) fn record_reads(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
         hub, session, data, ..
     } = cx;
     // A command whose keys are unknown has read none.
-    let _ = keys::for_each_key(command.spec, args, |at, _| {
+    let _ = key_positions::for_each_key(command.spec, args, |at, _| {
         let Some(bytes) = args.get(at) else { return };
         hub.tracking
             .record_read(session.caching.tracking_id, &data.key(bytes));

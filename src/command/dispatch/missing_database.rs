@@ -7,7 +7,7 @@
 use crate::core::registry::Command;
 use crate::core::session::Session;
 use crate::core::spec::CommandGroup;
-use crate::core::spec::rules::GatewayRule;
+use crate::core::spec::handling::GatewayRule;
 use larder_base::limits::DATABASES_MAX;
 use larder_base::num::parse_u64;
 use larder_hub::Hub;

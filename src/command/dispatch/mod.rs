@@ -8,7 +8,7 @@
 //! - `run`: runs a command that has passed the checks.
 //! - `locks`: the shard locks of a command.
 //! - `acks`: writes and replies that wait for replicas, and writes that lack them.
-//! - `wait`: how a command blocks its client.
+//! - `block_client`: how a command blocks its client.
 //! - `blocking`: runs the commands of blocked clients again.
 //! - `write_targets`: the slots that a request may change.
 //! - `invalidation`: messages of client-side caching.
@@ -18,6 +18,7 @@
 
 pub(crate) mod acks;
 pub(crate) mod audit;
+pub mod block_client;
 pub mod blocking;
 pub(crate) mod checks;
 pub mod execute;
@@ -29,5 +30,4 @@ pub mod redact;
 pub(crate) mod restrictions;
 pub mod route;
 pub mod run;
-pub mod wait;
 pub mod write_targets;

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use crate::core::context::WorkerLocal;
-use crate::core::keys;
+use crate::core::key_positions;
 use crate::core::registry::Command;
 use crate::core::session::Session;
 use crate::core::spec::Spec;
 use crate::core::spec::flags::{READONLY, WRITE};
-use crate::core::spec::rules::MultiRule;
+use crate::core::spec::handling::MultiRule;
 use crate::dispatch::route::AdmitError;
 use larder_base::wait::Wait;
 use larder_hub::Hub;
@@ -167,7 +167,7 @@ fn any_key(
 ) -> bool {
     let mut is_found = false;
     // A command whose keys are unknown will fail.
-    let _ = keys::for_each_key(spec, args, |at, _| {
+    let _ = key_positions::for_each_key(spec, args, |at, _| {
         is_found = is_found || is_meant(&hub.keyspace.map_of(db).key(&args[at]));
     });
     is_found

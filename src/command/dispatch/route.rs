@@ -9,12 +9,12 @@
 //! [`SlotRouter`](larder_cluster::routing::SlotRouter)). Outside a cluster neither runs.
 
 use crate::core::context::{WorkerLocal, WorkerState};
-use crate::core::keys;
-use crate::core::link::Refusal;
+use crate::core::gateway_link::Refusal;
+use crate::core::key_positions;
 use crate::core::registry::Command;
 use crate::core::session::Session;
 use crate::core::spec::flags::{BLOCKING, MAY_REPLICATE, PUBSUB, READONLY, WRITE};
-use crate::core::spec::rules::{GatewayRule, MultiRule};
+use crate::core::spec::handling::{GatewayRule, MultiRule};
 use crate::core::spec::{CommandGroup, Spec};
 use larder_base::limits::MIGRATION_PAUSE_MAX;
 use larder_base::slot::{Slot, slot_of};
@@ -448,7 +448,7 @@ impl TouchedSlots {
 
         let first = self.first;
         let was_cross_slot = self.is_cross_slot;
-        let visited = keys::for_each_routing_arg(spec, args, |at, _| {
+        let visited = key_positions::for_each_routing_arg(spec, args, |at, _| {
             let slot = slot_of(&args[at]);
             self.is_cross_slot |= *self.first.get_or_insert(slot) != slot;
         });

@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering;
 use crate::admin::{latency, monitor, slowlog};
 use crate::cache::{rule_effects, sample};
 use crate::core::context::{Cx, WorkerLocal};
-use crate::core::data::Data;
+use crate::core::database::Data;
 use crate::core::registry::{self, Command};
 use crate::core::session::{RunMode, Session};
 use crate::core::spec::flags::{ADMIN, READONLY, SKIP_MONITOR, WRITE};
-use crate::core::spec::rules::MultiRule;
+use crate::core::spec::handling::MultiRule;
 use crate::data::growth;
-use crate::dispatch::{audit, invalidation, locks, route, wait};
+use crate::dispatch::{audit, invalidation, locks, route, block_client};
 use larder_base::slot::Slot;
 use larder_base::wait::RetryReason;
 use larder_base::wait::WakeEvent;
@@ -114,7 +114,7 @@ pub fn run(
     // Another key has a wrong type, but none has data, so the client stays blocked.
     let is_wrong_type =
         cx.session.run_mode == RunMode::Rerun && matches!(result, Err(Error::WrongType));
-    let stays_blocked = is_wrong_type && !wait::has_awaited_type(&mut cx, *args);
+    let stays_blocked = is_wrong_type && !block_client::has_awaited_type(&mut cx, *args);
 
     locks::unlock(&mut cx);
     growth::settle(&mut cx);
@@ -310,7 +310,7 @@ fn feed_monitors(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
 fn feed_existing_monitors(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     if !command.spec.has(SKIP_MONITOR)
         && !command.spec.has(ADMIN)
-        && !wait::has_waited(cx)
+        && !block_client::has_waited(cx)
         && !cx.session.is_internal()
         && (cx.session.link().is_none() || !cx.session.client.has(flag::GATEWAY))
     {

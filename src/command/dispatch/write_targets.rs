@@ -4,11 +4,11 @@
 use std::mem;
 
 use crate::core::context::WorkerLocal;
-use crate::core::keys;
+use crate::core::key_positions;
 use crate::core::registry::{self, Command};
 use crate::core::session::Session;
 use crate::core::spec::CommandGroup;
-use crate::core::spec::rules::{GatewayRule, MultiRule};
+use crate::core::spec::handling::{GatewayRule, MultiRule};
 use crate::dispatch::route::{self, DataScope};
 use crate::transaction;
 use larder_base::limits::REQUEST_MAX_BYTES;
@@ -126,7 +126,7 @@ pub fn add_slots(
     // MOVE and COPY may write to another database.
     if let Some(db) = db.filter(|_| !matches!(spec.gateway, GatewayRule::TwoSlots(_))) {
         // A request with malformed keys writes none.
-        let _ = keys::for_each_key(spec, args, |at, _| {
+        let _ = key_positions::for_each_key(spec, args, |at, _| {
             slots.insert(hub.keyspace.map_of(db).key(&args[at]).slot);
             has_keys = true;
         });

@@ -4,7 +4,7 @@ use crate::admin::introspect::help_row;
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{LOADING, PUBSUB, STALE};
-use crate::core::spec::rules::{GatewayRule, NodeMerge};
+use crate::core::spec::handling::{GatewayRule, NodeMerge};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::elements::checked_pattern;
 use larder_base::glob;

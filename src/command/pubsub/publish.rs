@@ -3,8 +3,8 @@
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, Flags, LOADING, MAY_REPLICATE, PUBSUB, STALE};
+use crate::core::spec::handling::{ChannelArgs, GatewayRule};
 use crate::core::spec::key_spec::{KeySpec, NOT_KEY};
-use crate::core::spec::rules::{ChannelArgs, GatewayRule};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::pubsub::DEPARTED;
 use larder_resp::args::Args;

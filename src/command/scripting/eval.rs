@@ -8,8 +8,8 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{
     Flags, MAY_REPLICATE, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, SKIP_MONITOR, STALE,
 };
+use crate::core::spec::handling::ScriptSource;
 use crate::core::spec::key_spec::{ACCESS, KeySpec, RO, RW, UPDATE};
-use crate::core::spec::rules::ScriptSource;
 use crate::core::spec::{CommandGroup, Handler, Spec};
 use crate::dispatch::{locks, run};
 use crate::scripting::caught_errors::CaughtErrors;

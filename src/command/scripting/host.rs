@@ -13,7 +13,7 @@ use crate::acl;
 use crate::acl::check::{AclRequest, DenialContext};
 use crate::cache::rule_effects;
 use crate::core::context::Cx;
-use crate::core::keys;
+use crate::core::key_positions;
 use crate::core::registry::{self, Command};
 use crate::core::session::Closing;
 use crate::core::spec::flags::{DENYOOM, MAY_REPLICATE, NOSCRIPT, READONLY, WRITE};
@@ -330,7 +330,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
     fn check_slot(&mut self, command: &Command, args: Args<'_>) -> Result<(), Error> {
         let mut first = None;
         let mut differ = false;
-        let visited = keys::for_each_key(command.spec, args, |at, _| {
+        let visited = key_positions::for_each_key(command.spec, args, |at, _| {
             let slot = self
                 .cx
                 .hub
@@ -394,7 +394,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
                 .filter(|_| command.spec.whole_database),
         );
         // The handler refuses malformed commands.
-        let _ = keys::for_each_key(command.spec, args, |at, _| {
+        let _ = key_positions::for_each_key(command.spec, args, |at, _| {
             slots.push(shard_map.slot_of(&args[at]))
         });
         for slot in slots {

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use ahash::RandomState;
 
-use crate::scripting::flags;
+use crate::scripting::shebang;
 use larder_base::clock::MonoTime;
 use larder_hub::Hub;
-use larder_hub::scripting::cache::{Script, ScriptDigest};
+use larder_hub::scripting::script_cache::{Script, ScriptDigest};
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 use larder_script::engine::{CompiledCode, Engine, LuaEnvironment};
@@ -205,7 +205,7 @@ impl ScriptCache {
             self.by_digest
                 .retain(|_, compiled| !compiled.script.is_removed());
         }
-        let (flags, at) = flags::parse_shebang(body)?;
+        let (flags, at) = shebang::parse_shebang(body)?;
         let number = self
             .engine(hub, limit_bytes)?
             .compile_to_keep(&body[at..])

@@ -4,7 +4,7 @@ use crate::admin::introspect::help_row;
 use crate::core::context::{Cx, WorkerState};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ALLOW_BUSY, NOSCRIPT, STALE};
-use crate::core::spec::rules::{AuditRule, GatewayRule, NodeMerge};
+use crate::core::spec::handling::{AuditRule, GatewayRule, NodeMerge};
 use crate::core::spec::{CommandGroup, Spec, category};
 use crate::scripting::eval::with_cache;
 use crate::scripting::interpreter_cache::{ScriptCache, parse_digest};

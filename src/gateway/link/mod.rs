@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use crate::link::socket::LinkSocket;
 use larder_cluster::slot_table::Member;
-use larder_command::core::link::LinkMessage;
+use larder_command::core::gateway_link::LinkMessage;
 use larder_command::core::session::Session;
 use larder_hub::Hub;
 use larder_resp::args::OwnedArgs;

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::io;
 
 use crate::limits::{GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES};
-use larder_command::core::link::REPLY_TOO_LARGE;
+use larder_command::core::gateway_link::REPLY_TOO_LARGE;
 use larder_resp::reply_framing::ReplyFramer;
 
 /// Input that does not contain a complete reply yet.

@@ -22,7 +22,7 @@ use crate::pending::{PartState, RequestKind, RequestPart};
 use crate::plan::RemoteBlockingCommand;
 use crate::remote_blocking::{RemoteBlock, RemoteWaiter};
 use larder_base::clock::UnixTime;
-use larder_command::core::link::PROVISIONAL;
+use larder_command::core::gateway_link::PROVISIONAL;
 use larder_hub::cache::key_shapes::WAIT_MAX;
 use larder_hub::clients::blocked::UnblockReason;
 use larder_resp::error::Error;

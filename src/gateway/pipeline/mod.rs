@@ -2,7 +2,7 @@
 //! behind them.
 //!
 //! It decides nothing about their order. It tells the session's
-//! [`Order`](larder_cluster::gateway_order::Order) what happens, and does what that says, with the
+//! [`Order`](larder_cluster::gateway_request_order::Order) what happens, and does what that says, with the
 //! bytes, links and timers that it has. `src/gateway/README.md` has the rules.
 //!
 //! Bounds: `GATEWAY_PENDING_MAX` pending requests, and `gateway-hold-timeout` for retries. The
@@ -47,7 +47,7 @@ use crate::transfer;
 use crate::upstream::Upstream;
 use larder_base::limits::BACKPRESSURE_MAX_BYTES;
 use larder_base::slot::Slot;
-use larder_cluster::gateway_order::{LinkId, PartId, Scope};
+use larder_cluster::gateway_request_order::{LinkId, PartId, Scope};
 use larder_cluster::slot_set::SlotSet;
 use larder_command::cluster::gateway::PartTarget;
 use larder_command::core::context::WorkerLocal;

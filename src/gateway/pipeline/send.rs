@@ -16,9 +16,9 @@ use crate::plan::MergeRule;
 use crate::pool::UpstreamPool;
 use crate::script_sync::sync_needed;
 use crate::upstream::{Upstream, UpstreamKey};
-use larder_cluster::gateway_order::{LinkId, PartId};
+use larder_cluster::gateway_request_order::{LinkId, PartId};
 use larder_cluster::routing::RoutingView;
-use larder_command::core::link::{LinkClient, Refusal};
+use larder_command::core::gateway_link::{LinkClient, Refusal};
 use larder_hub::cache::rules::RuleReader;
 use larder_hub::cluster::counters::increment;
 

@@ -13,9 +13,9 @@ use larder_base::clock::{UnixTime, millis};
 use larder_base::num::parse_u64;
 use larder_command::cluster::gateway::may_have_effects;
 use larder_command::core::registry::Command;
-use larder_command::core::spec::rules::TimeoutArg;
+use larder_command::core::spec::handling::TimeoutArg;
 use larder_command::data::stream::read;
-use larder_command::dispatch::wait;
+use larder_command::dispatch::block_client;
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::reply_framing::parse_array_header;
@@ -49,7 +49,7 @@ impl RemoteBlockingCommand {
         // An invalid timeout counts as none here, because the other node replies with the error.
         let timeout_ms = text.and_then(|text| match timeout {
             Some(TimeoutArg::Option(_)) => parse_u64(text).filter(|timeout_ms| *timeout_ms > 0),
-            _ => wait::parse_timeout(text).ok().flatten(),
+            _ => block_client::parse_timeout(text).ok().flatten(),
         });
         let deadline = timeout_ms.map(|timeout_ms| now + Duration::from_millis(timeout_ms));
         Self {

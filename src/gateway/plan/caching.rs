@@ -7,13 +7,13 @@
 
 use std::sync::Arc;
 
-use larder_command::core::keys;
+use larder_command::core::key_positions;
 use larder_command::core::registry::{self, Command};
 use larder_command::core::session::Session;
 use larder_command::core::spec::CommandGroup;
 use larder_command::core::spec::flags::{READONLY, WRITE};
+use larder_command::core::spec::handling::MultiRule;
 use larder_command::core::spec::key_spec::RO;
-use larder_command::core::spec::rules::MultiRule;
 use larder_hub::Hub;
 use larder_hub::clients::flag;
 use larder_resp::args::Args;
@@ -41,7 +41,7 @@ impl OwnWrites {
             writes.concerns_all |=
                 spec.has(WRITE) && !spec.has_keys() && spec.group != CommandGroup::Scripting;
             // A request with malformed keys writes none.
-            let _ = keys::for_each_key(spec, args, |at, flags| {
+            let _ = key_positions::for_each_key(spec, args, |at, flags| {
                 if !spec.has(READONLY)
                     && flags & RO == 0
                     && hub.tracking.may_have_cached(client, &args[at])
@@ -73,7 +73,7 @@ pub(crate) fn record_reads(hub: &Hub, session: &Session, args: Args<'_>) -> bool
             return;
         }
         // A request with malformed keys reads none.
-        let _ = keys::for_each_key(command.spec, args, |at, _| {
+        let _ = key_positions::for_each_key(command.spec, args, |at, _| {
             hub.tracking.record_read(
                 session.caching.tracking_id,
                 &hub.keyspace.map_of(session.db).key(&args[at]),

@@ -23,7 +23,7 @@ use larder_cluster::slot_set::SlotSet;
 
 use larder_command::cluster::gateway::{Hold, PartTarget};
 use larder_command::core::cover::{format_ranges, parse_ranges};
-use larder_command::core::link::LinkMessage;
+use larder_command::core::gateway_link::LinkMessage;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
 use larder_hub::events::Removal;

@@ -33,20 +33,22 @@ pub(crate) use self::transfer::{KeyTransfer, SourceValue, TIME_REQUEST, read_tim
 use crate::link::append_request;
 use crate::pending::RequestKind;
 use larder_base::slot::{Slot, slot_of};
-use larder_cluster::gateway_order::Scope;
+use larder_cluster::gateway_request_order::Scope;
 use larder_cluster::id::NodeId;
 use larder_cluster::routing::RoutingView;
 use larder_cluster::slot_set::SlotSet;
 use larder_command::cluster::gateway::{PartTarget, SplitArgs, may_have_effects};
 use larder_command::core::context::WorkerState;
-use larder_command::core::link::LinkMessage;
+use larder_command::core::gateway_link::LinkMessage;
 use larder_command::core::registry::Command;
 use larder_command::core::session::Session;
-use larder_command::core::spec::rules::{CoverMerge, GatewayRule, MultiRule, NodeMerge, SlotMerge};
+use larder_command::core::spec::handling::{
+    CoverMerge, GatewayRule, MultiRule, NodeMerge, SlotMerge,
+};
 use larder_command::data::elements::parse_scan_cursor;
 use larder_command::data::keyspace::existing_database;
 use larder_command::data::scan::{OWNED, slot_of_cursor};
-use larder_command::dispatch::wait;
+use larder_command::dispatch::block_client;
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -170,7 +172,7 @@ pub(crate) fn plan(
         }
         (None, GatewayRule::WholeCluster) => cover(SlotSet::hash_slots(), MergeRule::Sum),
         (Some(slot), _) if command.spec.multi == MultiRule::Watch => Route::Watch { slot },
-        (Some(slot), _) if wait::may_block(command, args) => plan_blocking(slot, command),
+        (Some(slot), _) if block_client::may_block(command, args) => plan_blocking(slot, command),
         (Some(slot), _) => Route::Forward {
             slot,
             asks_to_wait: false,
@@ -382,7 +384,7 @@ fn plan_exec(
 
 #[cfg(test)]
 mod tests {
-    use larder_command::core::spec::rules::{CoverMerge, GatewayRule, NodeMerge, SlotMerge};
+    use larder_command::core::spec::handling::{CoverMerge, GatewayRule, NodeMerge, SlotMerge};
     use larder_command::families;
 
     #[test]

@@ -6,7 +6,7 @@
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::registry::{self, Command};
 use larder_command::core::session::Session;
-use larder_command::core::spec::rules::ScriptSource;
+use larder_command::core::spec::handling::ScriptSource;
 use larder_command::scripting::eval::remember;
 use larder_resp::args::Args;
 

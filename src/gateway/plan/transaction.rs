@@ -21,11 +21,11 @@ use larder_base::slot::{Slot, slot_of};
 use larder_cluster::routing::RoutingView;
 use larder_command::cluster::gateway::PartTarget;
 
-use larder_command::core::keys;
+use larder_command::core::key_positions;
 use larder_command::core::registry::Command;
 use larder_command::core::session::Transaction;
 use larder_command::core::spec::flags::{DENYOOM, PUBSUB, READONLY, WRITE};
-use larder_command::core::spec::rules::GatewayRule;
+use larder_command::core::spec::handling::GatewayRule;
 use larder_command::core::spec::{CommandGroup, Spec};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -93,7 +93,7 @@ impl SplitTransaction {
                 .map(|(command, args)| (*command, args.as_args()))
         };
         let target_of = |command: &Command, args: Args<'_>| {
-            keys::first_routing_arg(command.spec, args)
+            key_positions::first_routing_arg(command.spec, args)
                 .map(|at| PartTarget::Slot(slot_of(&args[at])))
         };
         let first_target = queue()

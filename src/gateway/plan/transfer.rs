@@ -13,9 +13,9 @@ use super::merge::read_bulk;
 use crate::link::append_request;
 use larder_base::num::{parse_i64, parse_u64};
 use larder_base::slot::{Slot, SpreadDatabase};
-use larder_command::core::link::{ClockReadings, LinkMessage};
+use larder_command::core::gateway_link::{ClockReadings, LinkMessage};
 use larder_command::core::options::Options;
-use larder_command::core::spec::rules::TransferRule;
+use larder_command::core::spec::handling::TransferRule;
 use larder_command::data::keyspace::parse_database_number;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -207,7 +207,7 @@ fn encode_requests(requests: &[&[&[u8]]]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::{ClockReadings, KeyTransfer, SourceValue};
-    use larder_command::core::spec::rules::TransferRule;
+    use larder_command::core::spec::handling::TransferRule;
     use larder_resp::args::OwnedArgs;
     use larder_resp::error::Error;
 

@@ -24,10 +24,10 @@ use crate::plan::{CLIENT_ID_REQUEST, RemoteBlockingCommand, read_integer, unbloc
 use crate::pool::UpstreamPool;
 use crate::upstream::{Purpose, Upstream, UpstreamKey};
 use larder_base::clock::UnixTime;
-use larder_cluster::gateway_order::{LinkId, Order, PartId};
+use larder_cluster::gateway_request_order::{LinkId, Order, PartId};
 use larder_command::acl;
 use larder_command::acl::check::AclRequest;
-use larder_command::core::link::{LinkMessage, RESERVED};
+use larder_command::core::gateway_link::{LinkMessage, RESERVED};
 use larder_hub::Hub;
 use larder_hub::clients::Client;
 use larder_hub::clients::blocked::{UnblockReason, WaitKind, WaitState, Waiter};

@@ -24,10 +24,10 @@ use crate::transfer::upstream_key;
 use crate::upstream::Purpose;
 use larder_base::clock::UnixTime;
 use larder_base::slot::Slot;
-use larder_command::core::link::{RESERVED, Reservation};
+use larder_command::core::gateway_link::{RESERVED, ReservedElements};
 use larder_command::core::registry::Command;
 use larder_command::core::session::Session;
-use larder_command::core::spec::rules::PopRule;
+use larder_command::core::spec::handling::PopRule;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
 use larder_resp::args::Args;
@@ -64,7 +64,7 @@ pub fn reserve(
     };
 
     let undo = encode_request(&words);
-    link.reservation = Some(Box::new(Reservation {
+    link.reservation = Some(Box::new(ReservedElements {
         reply,
         undo,
         slot,
@@ -134,7 +134,7 @@ fn strings(reply: &[u8]) -> Option<Vec<&[u8]>> {
 }
 
 /// Returns the elements of a link that has ended, as soon as their slot is served.
-pub fn give_back(pool: &Rc<UpstreamPool>, reservation: Reservation) {
+pub fn give_back(pool: &Rc<UpstreamPool>, reservation: ReservedElements) {
     let pool = Rc::clone(pool);
     spawn_local(async move {
         let slot = reservation.slot.number();
@@ -146,7 +146,7 @@ pub fn give_back(pool: &Rc<UpstreamPool>, reservation: Reservation) {
     });
 }
 
-async fn send_undo(pool: &UpstreamPool, reservation: Reservation) -> bool {
+async fn send_undo(pool: &UpstreamPool, reservation: ReservedElements) -> bool {
     let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
     let notifier = ReplyNotifier::new(
         waker,

@@ -12,7 +12,7 @@ use super::Upstream;
 use crate::link::connect;
 use crate::link::reply_buffer::ReplyBuffer;
 use crate::link::socket::LinkSocket;
-use larder_command::core::link::LinkMessage;
+use larder_command::core::gateway_link::LinkMessage;
 
 const OK: [u8; 5] = *b"+OK\r\n";
 

@@ -40,13 +40,13 @@ pub const OVERDUE_AFTER: Duration = Duration::from_millis(50);
 pub struct WriteOrder {
     /// Whether writes need a ticket. Each change of `state` updates it.
     is_enforced: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<OrderState>,
     /// The number of the last round that was asked for.
     requested: watch::Sender<u64>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct OrderState {
     /// The last round that each worker has finished.
     finished: Vec<u64>,
     /// The round that ends the last stall of a worker.
@@ -58,7 +58,7 @@ struct State {
     next_number: u64,
 }
 
-impl State {
+impl OrderState {
     /// The last round that all workers have finished.
     fn finished_round(&self) -> u64 {
         self.finished.iter().copied().min().unwrap_or(u64::MAX)
@@ -107,9 +107,9 @@ impl WriteOrder {
     pub fn new(workers: usize) -> Self {
         Self {
             is_enforced: AtomicBool::new(false),
-            state: Mutex::new(State {
+            state: Mutex::new(OrderState {
                 finished: vec![0; workers],
-                ..State::default()
+                ..OrderState::default()
             }),
             requested: watch::Sender::new(0),
         }
@@ -194,7 +194,7 @@ impl WriteOrder {
         round
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut OrderState) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state);
         let is_enforced = state.overdue > 0 || state.finished_round() < state.stall_round;

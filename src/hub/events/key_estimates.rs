@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use larder_base::slot::{ALL_SLOTS_COUNT, Slot};
 use larder_base::text::counted;
-use larder_cluster::forecast::KeyCount;
 use larder_cluster::id::NodeId;
+use larder_cluster::removal_forecast::KeyCount;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::SlotTable;
 

@@ -127,7 +127,7 @@ mod tests {
 
     use super::{KeyEstimates, SlotWatch};
     use larder_base::clock::UnixTime;
-    use larder_cluster::forecast::KeyCount;
+    use larder_cluster::removal_forecast::KeyCount;
     use larder_cluster::slot_table::examples::{
         commit, fail, member, migrate, new_cluster, settle,
     };

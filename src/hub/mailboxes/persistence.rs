@@ -20,7 +20,7 @@ use larder_base::lock::{Condvar, Mutex, MutexGuard};
 use larder_base::slot::Slot;
 use larder_config::Config;
 use larder_rdb::version::RdbVersion;
-use larder_store::capture::field_ttls::FieldTtlKeys;
+use larder_store::snapshot::field_ttls::FieldTtlKeys;
 
 /// Time for which the next attempt expects field TTLs, after one has ended at them. A replica
 /// retries each second.

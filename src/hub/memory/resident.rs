@@ -72,7 +72,7 @@ impl ResidentMemory {
         self.choose_release(keyspace);
         let mut defrag = self.defrag.lock();
         if defrag.backoff.tick() {
-            defrag.examined = Usage::default();
+            defrag.examined = MemoryUsage::default();
         }
         defrag.begin_if_needed(keyspace, anonymous_bytes);
         if defrag.pass.is_none() {
@@ -189,7 +189,7 @@ fn worthwhile_bytes(used_bytes: u64) -> u64 {
 }
 
 #[derive(Debug, Default)]
-struct Usage {
+struct MemoryUsage {
     anonymous_bytes: u64,
     used_bytes: u64,
 }
@@ -199,7 +199,7 @@ struct Defragmentation {
     pass: Option<Pass>,
     /// The memory when the size classes were last examined. That is costly, so it is repeated only
     /// after a change.
-    examined: Usage,
+    examined: MemoryUsage,
     backoff: Backoff,
 }
 
@@ -221,7 +221,7 @@ impl Defragmentation {
         }
         // A background drop frees cells without a change of either number.
         if keyspace.dropper.pending() == 0 {
-            self.examined = Usage {
+            self.examined = MemoryUsage {
                 anonymous_bytes,
                 used_bytes,
             };
@@ -261,7 +261,7 @@ impl Defragmentation {
             allocator::sparse_classes(WASTE_SHARE).free_bytes,
         );
         self.pass = None;
-        self.examined = Usage::default();
+        self.examined = MemoryUsage::default();
         false
     }
 }

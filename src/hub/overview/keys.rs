@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::Hub;
-use crate::overview::model::{HotKey, LargeKey, PrefixRow};
+use crate::overview::model::{HotKeyRow, LargeKey, PrefixRow};
 use crate::stats::top::Name;
 use crate::stats::usage::prefix_of;
 use larder_base::rng::Rng;
 use larder_base::sort::ColdSort;
 use larder_base::text::printable;
-use larder_store::curve::forecast::{Obstacle, Prediction};
+use larder_store::hit_ratio_curve::forecast::{Obstacle, Prediction};
 use larder_store::index::census::SampledEntry;
 
 /// Rows of a list of keys, commands or clients, for one node and for all.
@@ -35,7 +35,7 @@ const KEY_MAX_BYTES: usize = 1024;
 pub struct KeyUsage {
     /// Without the copies of other nodes' keys.
     pub keys: u64,
-    pub hot_keys: Vec<HotKey>,
+    pub hot_keys: Vec<HotKeyRow>,
     pub prefixes: Vec<PrefixRow>,
     pub largest_keys: Vec<LargeKey>,
     pub curve: NodeCurve,
@@ -126,7 +126,7 @@ impl KeyExaminer {
             .filter(|hot| hot.per_second >= HOT_PER_SECOND_MIN)
         {
             let key = printable(&hot.name);
-            usage.hot_keys.push(HotKey {
+            usage.hot_keys.push(HotKeyRow {
                 key,
                 db: hot.db,
                 node: node.clone(),

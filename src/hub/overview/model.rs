@@ -54,7 +54,7 @@ pub struct Overview {
     /// The used whole databases of a cluster.
     pub databases: Vec<DatabaseRow>,
     /// The most requested first.
-    pub hot_keys: Vec<HotKey>,
+    pub hot_keys: Vec<HotKeyRow>,
     /// The largest first.
     pub prefixes: Vec<PrefixRow>,
     /// Those with the most time lost in wait timeouts come first.
@@ -210,7 +210,7 @@ pub struct DatabaseRow {
 
 /// A key with its estimated requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HotKey {
+pub struct HotKeyRow {
     pub key: String,
     pub db: usize,
     pub node: String,

@@ -18,12 +18,12 @@ const REQUEST_LASTS: Duration = Duration::from_secs(2);
 /// Connects the workers, whose clients subscribe, with the task that announces the demand.
 #[derive(Debug, Default)]
 pub struct EventDemand {
-    state: Mutex<State>,
+    state: Mutex<DemandState>,
     has_risen: Notify,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct DemandState {
     /// Subscriptions of the gateway's clients that may match channels of keyspace notifications.
     subscriptions: usize,
     requested_until: MonoTime,
@@ -45,7 +45,7 @@ impl EventDemand {
     }
 
     /// Returns whether the demand is announced, and wakes the task otherwise.
-    fn change(&self, change: impl FnOnce(&mut State)) -> bool {
+    fn change(&self, change: impl FnOnce(&mut DemandState)) -> bool {
         let mut state = self.state.lock();
         change(&mut state);
         if !state.is_announced {

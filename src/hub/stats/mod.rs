@@ -29,7 +29,7 @@ use std::sync::{Arc, OnceLock};
 use crate::stats::workers::{CommandTotals, Totals, WorkerStats};
 use larder_base::limits::{DATABASES_MAX, REPLACED_THREADS_MAX};
 use larder_base::lock::Mutex;
-use larder_store::curve::forecast::ReadTotals;
+use larder_store::hit_ratio_curve::forecast::ReadTotals;
 
 /// All statistics of the server.
 pub struct Stats {

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use larder_base::text::{count, counted, size};
 use larder_hub::overview::keys::NodeCurve;
 use larder_hub::overview::model::{Advice, CurvePoint, Load, PrefixRow, Series, SuggestedRule};
-use larder_store::curve::forecast::{FACTORS, LIMIT_MIN_BYTES, Obstacle, PRESENT, Prediction};
+use larder_store::hit_ratio_curve::forecast::{
+    FACTORS, LIMIT_MIN_BYTES, Obstacle, PRESENT, Prediction,
+};
 
 /// A smaller difference of hit ratios would be shown as 0.0 points.
 const DIFFERENCE_MIN: f64 = 0.0005;
@@ -314,7 +316,7 @@ fn suggest_rule(row: &PrefixRow, names_database: bool) -> Option<SuggestedRule> 
 mod tests {
     use super::{NodeCurve, advise};
     use larder_hub::overview::model::PrefixRow;
-    use larder_store::curve::forecast::{Obstacle, Prediction};
+    use larder_store::hit_ratio_curve::forecast::{Obstacle, Prediction};
 
     fn node(hit_ratios: [f64; 7], reads_per_second: f64) -> NodeCurve {
         let prediction = Ok(Prediction {

@@ -9,9 +9,9 @@ use std::net::{IpAddr, SocketAddr};
 use larder_base::format::FormatLevels;
 use larder_base::limits::GOSSIP_VALUE_MAX_BYTES;
 use larder_base::slot::SpreadDatabase;
-use larder_cluster::forecast::{KeyCount, NodeMemory};
 use larder_cluster::health::{Bottleneck, TimeoutAdvice};
 use larder_cluster::id::{ClusterId, NodeId};
+use larder_cluster::removal_forecast::{KeyCount, NodeMemory};
 use larder_hub::stats::cluster::{Counters, NodeTotals};
 
 /// Metadata of a node, except its id and incarnation.
@@ -283,8 +283,8 @@ mod tests {
     use super::{Bottleneck, FormatLevels, MetadataError, NodeMetadata, TimeoutAdvice, decode};
     use larder_base::rng::Rng;
     use larder_base::slot::SpreadDatabase;
-    use larder_cluster::forecast::{KeyCount, NodeMemory};
     use larder_cluster::id::{ClusterId, NodeId};
+    use larder_cluster::removal_forecast::{KeyCount, NodeMemory};
     use larder_hub::stats::cluster::NodeTotals;
 
     fn read(values: &[(String, String)]) -> Result<(NodeId, u64, NodeMetadata), MetadataError> {

@@ -12,7 +12,7 @@
 //!
 //! All this takes at most 0.5 % of a core on each node: half as a primary, and half as a replica.
 //! In a *round*, the primary compares one *portion* with each replica, either some slots or one
-//! sample. It then pauses in proportion to the [cost](larder_store::transfer::digest). The cost is
+//! sample. It then pauses in proportion to the [cost](larder_store::replication::digest). The cost is
 //! counted and not timed, so a stall does not stretch the pause, and a simulation repeats it.
 //!
 //! After a restart or a step of a clock, differences are expected. A [repair](super::repair) then
@@ -38,9 +38,9 @@ use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::Member;
 use larder_hub::cluster::counters::increment;
 use larder_store::index::ScanPosition;
+use larder_store::replication::changeset::ChangesetNumber;
+use larder_store::replication::digest::SAMPLED_NAME_MAX;
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::changeset::ChangesetNumber;
-use larder_store::transfer::digest::SAMPLED_NAME_MAX;
 
 /// Pause for each byte of cost, for each other member. Such a byte counts as 8 ns on either node:
 /// compressed text, the dearest measured, takes 5. Each of a node's two roles may have 1/400 of a

@@ -7,7 +7,7 @@
 //! change    slot (2 bytes) · length (4) · records
 //! ```
 //! Numbers are little-endian, and shards are those of the primary. The records are those of
-//! [`larder_store::transfer::record`]. They name only their keys, so the slot tells the replica
+//! [`larder_store::replication::record`]. They name only their keys, so the slot tells the replica
 //! their database.
 //!
 //! The changes of a long changeset are split into several parts. Each has whole changes only.
@@ -21,8 +21,8 @@ use crate::rpc::message::{self, SendTime};
 use crate::rpc::numbers::{AttachmentNumber, MessageNumber};
 use larder_base::slot::Slot;
 use larder_store::compression::DictionaryName;
-use larder_store::transfer::changeset::ChangesetNumber;
-use larder_store::transfer::incoming::LostKey;
+use larder_store::replication::changeset::ChangesetNumber;
+use larder_store::replication::incoming::LostKey;
 
 /// Length of a part without its changes.
 pub(crate) const PART_HEAD_BYTES: usize = 14;

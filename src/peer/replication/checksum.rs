@@ -10,8 +10,8 @@ use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
 use larder_store::db::Db;
 use larder_store::index::ScanPosition;
+use larder_store::replication::digest::{CopyRepair, KEY_BYTES, SlotChecksum};
 use larder_store::shard::ONLY_DB;
-use larder_store::transfer::digest::{CopyRepair, KEY_BYTES, SlotChecksum};
 use larder_store::value::digest::of_bytes;
 
 /// Keys whose checksums begin under one hold of the shard's lock.

@@ -34,9 +34,9 @@ use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::{Member, SlotTable};
+use larder_store::replication::export::SlotExport;
+use larder_store::replication::send_buffer::SendBuffer;
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::export::SlotExport;
-use larder_store::transfer::send_buffer::SendBuffer;
 
 /// Approximate length of a message.
 const MESSAGE_BYTES: usize = 256 * 1024;

@@ -16,9 +16,9 @@ use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
 use larder_store::compression::DictionaryName;
+use larder_store::replication::incoming::{IncomingSlots, LostKey};
+use larder_store::replication::record::PART_BYTES;
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::incoming::{IncomingSlots, LostKey};
-use larder_store::transfer::record::PART_BYTES;
 
 /// Time between two checks of a training.
 const TRAINING_CHECK: Duration = Duration::from_millis(10);

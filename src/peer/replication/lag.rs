@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use larder_base::clock::MonoTime;
-use larder_store::transfer::changeset::ChangesetNumber;
+use larder_store::replication::changeset::ChangesetNumber;
 
 /// Age of a change that a replica lacks, from which SETs of new keys wait.
 const LAG_MAX: Duration = Duration::from_millis(100);

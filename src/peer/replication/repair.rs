@@ -20,7 +20,7 @@ use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_store::index::ScanPosition;
-use larder_store::transfer::digest::{CopyRepair, Resent, SAMPLED_NAME_MAX};
+use larder_store::replication::digest::{CopyRepair, Resent, SAMPLED_NAME_MAX};
 
 /// Cost in keys, about 1 MB, after which a repair waits for the replica. So it adds little to the
 /// backlog.

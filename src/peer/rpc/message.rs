@@ -17,9 +17,9 @@ use larder_cluster::sickness::{Finding, Measurement};
 use larder_cluster::slot_table::{ChangeResult, TableChange, TableVersion};
 use larder_hub::pubsub::forward::Scope;
 use larder_store::compression::DictionaryName;
-use larder_store::transfer::incoming::LostKey;
-use larder_store::transfer::journal::KeyNames;
-use larder_store::transfer::slot_journal::{JournalSpan, JournalTail};
+use larder_store::replication::incoming::LostKey;
+use larder_store::replication::journal::KeyNames;
+use larder_store::replication::slot_journal::{JournalSpan, JournalTail};
 
 /// First byte of an RPC message. Gossip messages have another one.
 const MESSAGE_TAG: u8 = b'N';

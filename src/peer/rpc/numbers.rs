@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use larder_store::number_type;
-use larder_store::transfer::changeset::ChangesetNumber;
+use larder_store::replication::changeset::ChangesetNumber;
 
 number_type! {
     /// Names an attachment, from 1. Each later one of the same process has a higher number.

@@ -4,7 +4,7 @@
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 
-use larder_cluster::copies::{CopyStates, ForbiddenTransition, LocalCopy};
+use larder_cluster::copy_states::{CopyStates, ForbiddenTransition, LocalCopy};
 use larder_cluster::id::NodeId;
 use larder_cluster::slot_set::{SharedSlotSet, SlotSet};
 use larder_store::number_type;

@@ -37,7 +37,7 @@ use larder_base::invariant;
 use larder_base::lock::OuterMutex;
 use larder_base::slot::{ALL_SLOTS_COUNT, Slot};
 use larder_base::wait::WakeEvent;
-use larder_cluster::copies::{LocalCopy, LocalEvent};
+use larder_cluster::copy_states::{LocalCopy, LocalEvent};
 use larder_cluster::id::{ClusterId, NodeProcess};
 use larder_cluster::lease::{Lease, takes_nothing_from};
 use larder_cluster::routing::RoutingView;
@@ -46,7 +46,7 @@ use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::in_sync::NO_REPLICAS;
 use larder_cluster::slot_table::{Member, SlotRange, SlotTable};
 use larder_hub::Hub;
-use larder_store::transfer::slots::{PURGED_PER_STEP, SlotRole};
+use larder_store::replication::slots::{PURGED_PER_STEP, SlotRole};
 
 /// Maximum number of empty slots in one purge step.
 const DIRTY_SLOTS_PER_STEP: usize = 256;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use crate::slots::copies::{CopiesOf, Revision, report_forbidden};
 use crate::slots::ownership::{OwnershipState, SlotOwnership};
-use larder_cluster::copies::{LocalCopy, LocalEvent};
+use larder_cluster::copy_states::{LocalCopy, LocalEvent};
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::SlotTable;
@@ -124,7 +124,7 @@ impl SlotOwnership {
         self.apply(state, slots, event);
     }
 
-    /// Executes [`CopyStates::apply`](larder_cluster::copies::CopyStates::apply).
+    /// Executes [`CopyStates::apply`](larder_cluster::copy_states::CopyStates::apply).
     fn apply_by<const N: usize>(
         &self,
         state: &mut OwnershipState,

@@ -10,7 +10,7 @@ use crate::slots::copies::Copies;
 use crate::slots::ownership::{OwnershipState, SlotOwnership};
 use larder_base::slot::Slot;
 use larder_base::wait::WakeEvent;
-use larder_cluster::copies::{LocalCopy, LocalEvent};
+use larder_cluster::copy_states::{LocalCopy, LocalEvent};
 use larder_cluster::saved_node::SavedNode;
 use larder_cluster::slot_set::SlotSet;
 

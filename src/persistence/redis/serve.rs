@@ -25,8 +25,8 @@ use larder_hub::mailboxes::persistence::{SavePace, SnapshotReceiver};
 use larder_rdb::version::RdbVersion;
 use larder_rdb::{function_dump, value_dump};
 use larder_resp::reply::{Proto, Reply};
-use larder_store::capture::changed_keys::{ChangedKey, ChangedKeys, ChangesLost};
-use larder_store::capture::field_ttls::FieldTtlKeys;
+use larder_store::snapshot::changed_keys::{ChangedKey, ChangedKeys, ChangesLost};
+use larder_store::snapshot::field_ttls::FieldTtlKeys;
 use larder_store::value::rdb::kind;
 
 /// Unsent bytes above which this thread waits for the client. It is also the longest frame.

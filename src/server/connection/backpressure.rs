@@ -24,7 +24,7 @@ use crate::connection::scratch::Scratch;
 use crate::limits::{DEADLOCK_MS, UNAUTHENTICATED_OUTPUT_BYTES};
 use larder_base::limits::READ_BYTES;
 use larder_command::core::context::WorkerLocal;
-use larder_command::core::link::REPLY_TOO_LARGE;
+use larder_command::core::gateway_link::REPLY_TOO_LARGE;
 use larder_config::Config;
 use larder_hub::clients::flag;
 use larder_resp::output::OutputMark;

@@ -187,7 +187,7 @@ mod tests {
     use larder_resp::output::OutputMark;
     use larder_resp::reply::{Proto, Reply};
     use larder_store::key::ShardMap;
-    use larder_store::transfer::changeset::ChangesetNumber;
+    use larder_store::replication::changeset::ChangesetNumber;
 
     const NODES: [NodeId; 2] = [NodeId([1; 20]), NodeId([2; 20])];
 

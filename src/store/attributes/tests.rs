@@ -14,12 +14,12 @@ use crate::keyspace::Keyspace;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::CELL_BYTES_MAX;
 use crate::memory::defrag::Defragmenter;
-use crate::transfer::digest::SlotChecksum;
-use crate::transfer::export::SlotExport;
-use crate::transfer::incoming::IncomingSlots;
-use crate::transfer::record::PART_BYTES;
-use crate::transfer::slots::SlotRole;
-use crate::transfer::tests::{START_MS, keyspace, migrating_slots, send_all, set};
+use crate::replication::digest::SlotChecksum;
+use crate::replication::export::SlotExport;
+use crate::replication::incoming::IncomingSlots;
+use crate::replication::record::PART_BYTES;
+use crate::replication::slots::SlotRole;
+use crate::replication::tests::{START_MS, keyspace, migrating_slots, send_all, set};
 use larder_base::slot::slot_of;
 use larder_cache_policy::eviction_policy::Policy;
 

@@ -17,7 +17,7 @@ use super::sweep::Sweeper;
 use super::training::{self, VALUES_MIN};
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, PendingWork};
 use crate::shard::Shard;
-use crate::value::compressed::{Compressible, Totals};
+use crate::value::compressed::{CompressedTotals, Compressible};
 use larder_base::clock::thread_cpu_ns;
 use larder_base::rng::Rng;
 use larder_base::text::human_memory;
@@ -500,7 +500,7 @@ impl Keyspace {
     /// Gives a locked shard the present setting of compression, and takes its statistics.
     pub fn update_shard(&self, number: usize, shard: &mut Shard) {
         let compression = &self.compression;
-        let mut totals = Totals::default();
+        let mut totals = CompressedTotals::default();
         let mut written = Written::default();
         let mut lacking_bytes = 0;
         for db in shard.dbs_mut() {

@@ -11,28 +11,28 @@
 //! cache that becomes full waits for a needed training.
 //!
 //! ```text
-//! codec       dictionaries, and the calls of Zstandard
-//! training    makes a dictionary from a sample, without the secrets in it
-//! sample      draws a sample from the store, and predicts the gain of a dictionary
-//! schedule    decides when to train
-//! status      the modes, and the statistics
-//! shared      the mode and the current dictionary of a keyspace
-//! control     trains in a thread, and brings new dictionaries to the shards
-//! room        decides when the room is needed, and sweeps in place of eviction
-//! obstacles   estimates the memory that does not shrink, by its reason
-//! exchange    carries dictionaries over a restart, and to the other nodes of a cluster
-//! values      the format of a compressed entry, and the compressed values of one database
-//! elements    compresses the elements of lists and of large hashes one by one
-//! hot_values  each thread's cache of the values that it reads often
-//! compressor  decides for each write of one database whether to compress it
-//! sweep       converts the older values of a database
+//! codec                dictionaries, and the calls of Zstandard
+//! training             makes a dictionary from a sample, without the secrets in it
+//! sample               draws a sample from the store, and predicts the gain of a dictionary
+//! schedule             decides when to train
+//! status               the modes, and the statistics
+//! shared               the mode and the current dictionary of a keyspace
+//! control              trains in a thread, and brings new dictionaries to the shards
+//! room                 decides when the room is needed, and sweeps in place of eviction
+//! obstacles            estimates the memory that does not shrink, by its reason
+//! dictionary_exchange  carries dictionaries over a restart, and to the other nodes of a cluster
+//! values               the format of a compressed entry, and the compressed values of one database
+//! elements             compresses the elements of lists and of large hashes one by one
+//! hot_values           each thread's cache of the values that it reads often
+//! compressor           decides for each write of one database whether to compress it
+//! sweep                converts the older values of a database
 //! ```
 
 pub(crate) mod codec;
 pub(crate) mod compressor;
 pub(crate) mod control;
+pub mod dictionary_exchange;
 pub mod elements;
-pub mod exchange;
 mod hot_values;
 pub mod obstacles;
 mod room;

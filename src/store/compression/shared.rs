@@ -14,7 +14,7 @@ use super::schedule::{Outcome, Schedule};
 use super::status::Mode;
 use super::values::DICTIONARIES_MAX;
 use crate::shard_set::AtomicShardSet;
-use crate::value::compressed::Totals;
+use crate::value::compressed::CompressedTotals;
 use larder_base::crc64::continue_crc64;
 use larder_base::lock::Mutex;
 use larder_cache_policy::prefix_rules::lookup::RuleSet;
@@ -72,7 +72,7 @@ pub(super) struct SharedState {
     /// In [`Mode::Always`], the ticks for which the dictionary stays.
     pub(super) steady_ticks: u32,
     /// The compressed values of all shards.
-    pub(super) totals: Totals,
+    pub(super) totals: CompressedTotals,
     /// See [`CompressionStats::lacking_bytes`](super::CompressionStats::lacking_bytes).
     pub(super) lacking_bytes: usize,
     /// The Unix time since which the room is needed, if it is.
@@ -130,7 +130,7 @@ impl SharedState {
 pub(crate) struct ShardCompression {
     pub(crate) setting: Setting,
     /// The compressed values that the keyspace's totals contain.
-    pub(super) published: Totals,
+    pub(super) published: CompressedTotals,
     pub(super) published_lacking_bytes: usize,
 }
 

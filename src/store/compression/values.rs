@@ -21,7 +21,7 @@ use crate::entry::{HEADER_BYTES, INLINE_KEY_MAX};
 use crate::memory::arena::CELL_BYTES_MAX;
 use crate::memory::object::ObjectTable;
 use crate::value::Value;
-use crate::value::compressed::Totals;
+use crate::value::compressed::CompressedTotals;
 use crate::value::hash::Hash;
 
 const LENGTH_BITS: u32 = 17;
@@ -186,13 +186,13 @@ impl<'a> CompressedValue<'a> {
 
     /// The share of this value in the database's totals.
     #[inline]
-    pub(crate) fn share(self) -> Share {
-        let totals = Totals {
+    pub(crate) fn share(self) -> CountedValue {
+        let totals = CompressedTotals {
             values: 1,
             plain_bytes: u64::from(self.plain_bytes),
             stored_bytes: (BLOCK_HEADER_BYTES + self.content.len()) as u64,
         };
-        Share {
+        CountedValue {
             dictionary: self.dictionary,
             totals,
         }
@@ -260,7 +260,7 @@ impl Dictionaries {
     }
 }
 
-impl Totals {
+impl CompressedTotals {
     /// Those of one head with its content.
     #[inline]
     pub(crate) fn of(payload: &[u8]) -> Self {
@@ -275,9 +275,9 @@ impl Totals {
 
 /// All that [`CompressedValues`] counts of one compressed value.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Share {
+pub(crate) struct CountedValue {
     pub(crate) dictionary: u8,
-    pub(crate) totals: Totals,
+    pub(crate) totals: CompressedTotals,
 }
 
 /// The compressed values of one database in one shard. It holds each dictionary as long as one of
@@ -286,7 +286,7 @@ pub(crate) struct Share {
 pub(crate) struct CompressedValues {
     dictionaries: [Option<Arc<Dictionary>>; DICTIONARIES_MAX],
     counts: [usize; DICTIONARIES_MAX],
-    pub(crate) totals: Totals,
+    pub(crate) totals: CompressedTotals,
     /// A reader has found a damaged compressed value. Readers may share the lock, so they cannot
     /// remove it.
     pub(super) has_unreadable: AtomicBool,
@@ -316,7 +316,11 @@ impl CompressedValues {
 
     /// Counts a new compressed value.
     #[inline]
-    pub(crate) fn add(&mut self, dictionary: &Arc<Dictionary>, totals: Totals) -> Share {
+    pub(crate) fn add(
+        &mut self,
+        dictionary: &Arc<Dictionary>,
+        totals: CompressedTotals,
+    ) -> CountedValue {
         let number = usize::from(dictionary.number);
         let held = self.dictionaries[number].get_or_insert_with(|| Arc::clone(dictionary));
         debug_assert!(
@@ -325,7 +329,7 @@ impl CompressedValues {
         );
         self.counts[number] += 1;
         self.totals.add(totals);
-        Share {
+        CountedValue {
             dictionary: dictionary.number,
             totals,
         }
@@ -333,7 +337,7 @@ impl CompressedValues {
 
     /// Counts a removed compressed value.
     #[inline]
-    pub(crate) fn remove(&mut self, share: Share) {
+    pub(crate) fn remove(&mut self, share: CountedValue) {
         let number = usize::from(share.dictionary);
         self.counts[number] -= 1;
         if self.counts[number] == 0 {
@@ -349,7 +353,7 @@ impl CompressedValues {
         compressed_values: impl Iterator<Item = CompressedValue<'a>>,
     ) {
         let mut counts = [0; DICTIONARIES_MAX];
-        let mut totals = Totals::default();
+        let mut totals = CompressedTotals::default();
         for compressed in compressed_values {
             counts[usize::from(compressed.dictionary)] += 1;
             totals.add(compressed.share().totals);

@@ -11,15 +11,15 @@ use super::{Db, Found};
 use crate::attributes::AttributesBuf;
 use crate::compression::codec::{BLOCK_BYTES_MAX, ZstdBlock};
 use crate::compression::compressor::PLAIN_BYTES_MIN;
-use crate::compression::values::{DetachedValue, Head, INLINE_CONTENT_MAX, Share};
+use crate::compression::values::{CountedValue, DetachedValue, Head, INLINE_CONTENT_MAX};
 use crate::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata};
+use crate::entry_table::Belongings;
 use crate::key::Key;
 use crate::memory::arena::{ArenaFull, Handle};
 use crate::memory::object::Object;
 use crate::observe::change::Cause;
-use crate::table::Belongings;
 use crate::value::Value;
-use crate::value::compressed::{RATIO_MAX, Totals};
+use crate::value::compressed::{CompressedTotals, RATIO_MAX};
 use crate::value::hash::HashRef;
 
 /// A value that the current dictionary has compressed.
@@ -33,7 +33,7 @@ pub(crate) struct NewCompressedValue {
 /// it before.
 struct CountedPayload<'a> {
     payload: &'a [u8],
-    share: Share,
+    share: CountedValue,
 }
 
 impl Db {
@@ -159,7 +159,7 @@ impl Db {
         let share = self
             .table
             .compressed_values
-            .add(dictionary, Totals::of(payload));
+            .add(dictionary, CompressedTotals::of(payload));
 
         self.store_payload(
             key,
@@ -199,7 +199,7 @@ impl Db {
         let share = self
             .table
             .compressed_values
-            .add(value.dictionary, Totals::of(&payload));
+            .add(value.dictionary, CompressedTotals::of(&payload));
         self.store_payload(
             key,
             found,

@@ -46,6 +46,7 @@ pub mod string_edit;
 pub use self::read::{PlainHash, ReadEntry};
 use crate::compression::compressor::Compressor;
 use crate::entry::Queue;
+use crate::entry_table::EntryTable;
 use crate::eviction::state::EvictionState;
 use crate::expiry::hash_fields::FieldExpiry;
 use crate::expiry::index::ExpiryIndex;
@@ -61,7 +62,6 @@ use crate::memory::stats::{MemoryUsage, RemovalStats};
 use crate::observe::recent_misses::RecentMisses;
 use crate::observe::registry::ObserverRegistry;
 pub use crate::stored_string::{PlainString, StoredString};
-use crate::table::EntryTable;
 pub use crate::value::ExpiryUpdate;
 use larder_cache_policy::eviction_policy::Policy;
 

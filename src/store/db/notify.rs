@@ -12,9 +12,9 @@ use crate::observe::change::{Cause, Change, Edit, KeyState};
 use crate::observe::fill_registry::FillRegistry;
 use crate::observe::observers::Observers;
 use crate::observe::registry::ObserverRegistry;
-use crate::transfer::changes::LogWriter;
-use crate::transfer::encode::EntryEncoder;
-use crate::transfer::journal::Journals;
+use crate::replication::changes::LogWriter;
+use crate::replication::encode::EntryEncoder;
+use crate::replication::journal::Journals;
 
 impl Db {
     /// The observers of this database.

@@ -9,11 +9,11 @@ use crate::attributes::{Attributes, Freshness};
 use crate::compression::codec::BLOCK_BYTES_MAX;
 use crate::compression::values::CompressedValues;
 use crate::entry::{self, EntryContent, EntryKind, Metadata, Queue};
+use crate::entry_table::ValueBuffer;
 use crate::eviction::clock::AccessClock;
 use crate::key::Key;
 use crate::memory::arena::Handle;
 use crate::memory::object::ObjectTable;
-use crate::table::ValueBuffer;
 use crate::value::hash::{Hash, HashRef};
 use crate::value::{ValueRef, ValueType};
 

@@ -24,7 +24,7 @@ const WALKED_PER_DRAW: usize = 4096;
 
 /// An entry that was drawn. It may be gone by now, and its cell may have another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Sample {
+pub(super) struct DrawnEntry {
     /// In Unix ms.
     pub(super) deadline_ms: u64,
     pub(super) shard: usize,
@@ -34,19 +34,19 @@ pub(super) struct Sample {
 }
 
 /// The samples for one victim. They come from several databases only if the first has too few keys.
-pub(super) type Samples = SmallVec<[Sample; 2 * SAMPLES_PER_VICTIM]>;
+pub(super) type Samples = SmallVec<[DrawnEntry; 2 * SAMPLES_PER_VICTIM]>;
 
 /// The samples that expire first, in that order.
 #[derive(Debug, Default)]
-pub(super) struct Pool(SmallVec<[Sample; POOL_MAX + 2 * SAMPLES_PER_VICTIM]>);
+pub(super) struct Pool(SmallVec<[DrawnEntry; POOL_MAX + 2 * SAMPLES_PER_VICTIM]>);
 
 impl Pool {
     /// Adds new samples, and takes the first one from a shard that `is_searched` accepts.
     pub(super) fn exchange(
         &mut self,
-        samples: &[Sample],
+        samples: &[DrawnEntry],
         is_searched: impl Fn(usize) -> bool,
-    ) -> Option<Sample> {
+    ) -> Option<DrawnEntry> {
         let pool = &mut self.0;
         for sample in samples {
             if !pool.contains(sample) {

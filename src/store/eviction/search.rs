@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::queue::{BLOCK_CELLS, LAST_RANK, NO_RANK};
 use super::report_tree::{Choice, Report};
 use super::s3fifo;
-use super::sampling::{SAMPLES_PER_VICTIM, Sample, Samples};
+use super::sampling::{DrawnEntry, SAMPLES_PER_VICTIM, Samples};
 use super::victims::{Due, EvictionSlice, Evictor};
 use crate::entry::Queue;
 use crate::keyspace::Keyspace;
@@ -91,7 +91,7 @@ impl Shard {
                 if let Some(handle) = db.draw_victim(&mut self.rng)
                     && let Some(deadline_ms) = db.table.deadline_ms(handle)
                 {
-                    samples.push(Sample {
+                    samples.push(DrawnEntry {
                         deadline_ms,
                         shard,
                         db: choice.index,
@@ -108,7 +108,7 @@ impl Shard {
     fn evict_or_sample(
         &mut self,
         shard: usize,
-        victim: Option<Sample>,
+        victim: Option<DrawnEntry>,
         samples: &mut Samples,
         slice: &mut EvictionSlice,
     ) {
@@ -236,7 +236,7 @@ impl<'a> VictimSearch<'a> {
 
     /// Once there are enough samples, gives them to the pool in exchange for a victim.
     #[inline]
-    fn victim_of(&self, samples: &mut Samples) -> Option<Sample> {
+    fn victim_of(&self, samples: &mut Samples) -> Option<DrawnEntry> {
         if samples.len() < SAMPLES_PER_VICTIM {
             return None;
         }

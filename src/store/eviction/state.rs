@@ -14,10 +14,10 @@ use super::ghost::GhostQueue;
 use super::queue::{NO_RANK, Rank, RankedQueue, Verdict};
 use super::s3fifo;
 use crate::entry::{self, Queue};
+use crate::entry_table::EntryTable;
 use crate::index::{KeyHash, ScanPosition};
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::{Arena, Handle};
-use crate::table::EntryTable;
 use larder_cache_policy::eviction_policy::Policy;
 use larder_cache_policy::prefix_rules::lookup::RuleTable;
 

@@ -11,10 +11,10 @@ use super::victims::{Due, EXAMINED_PER_SLICE, EvictionSlice, Evictor, REBUILD_CO
 use crate::db::{Db, ExpiryUpdate, NewString};
 use crate::entry::Queue;
 use crate::keyspace::Keyspace;
-use crate::transfer::export::SlotExport;
-use crate::transfer::incoming::IncomingSlots;
-use crate::transfer::slots::SlotRole;
-use crate::transfer::tests::{START_MS, each_shard, keyspace, migrating_slots, send_all, set};
+use crate::replication::export::SlotExport;
+use crate::replication::incoming::IncomingSlots;
+use crate::replication::slots::SlotRole;
+use crate::replication::tests::{START_MS, each_shard, keyspace, migrating_slots, send_all, set};
 use larder_base::rng::Rng;
 use larder_base::slot::slot_of;
 use larder_cache_policy::eviction_policy::Policy;

@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 
 use super::queue::{BLOCK_CELLS, LAST_RANK, NO_RANK, Rank, Verdict};
 use super::s3fifo;
-use super::sampling::Sample;
+use super::sampling::DrawnEntry;
 use crate::db::Db;
 use crate::entry::{self, Queue};
 use crate::memory::arena::Handle;
@@ -119,7 +119,7 @@ impl<'a> Evictor<'a> {
     }
 
     /// Evicts the entry of a sample, unless it has gone or got another TTL since.
-    pub(super) fn evict_sample(&mut self, sample: Sample, slice: &mut EvictionSlice) {
+    pub(super) fn evict_sample(&mut self, sample: DrawnEntry, slice: &mut EvictionSlice) {
         if self.db.may_evict_drawn(sample.handle)
             && self.db.table.deadline_ms(sample.handle) == Some(sample.deadline_ms)
         {

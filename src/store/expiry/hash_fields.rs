@@ -5,10 +5,10 @@
 //! are no hashes, this costs one look at the entry's kind.
 
 use crate::entry::{self, EntryKind};
+use crate::entry_table::EntryTable;
 use crate::expiry::index::ExpiryIndex;
 use crate::memory::arena::Handle;
 use crate::memory::object::ObjectTable;
-use crate::table::EntryTable;
 use crate::value::hash::Hash;
 use crate::value::{Collection, PackedEncoding, Value};
 
@@ -125,7 +125,7 @@ mod tests {
     use crate::key::ShardMap;
     use crate::memory::defrag::Defragmenter;
     use crate::observe::events::KeyEvent;
-    use crate::transfer::slots::SlotRole;
+    use crate::replication::slots::SlotRole;
     use crate::value::hash::Hash;
     use crate::value::{Thresholds, ValueRef};
     use larder_base::rng::Rng;

@@ -307,7 +307,7 @@ mod tests {
     use super::{PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget};
     use crate::db::ExpiryUpdate;
     use crate::keyspace::Keyspace;
-    use crate::transfer::tests::{START_MS, keyspace, set};
+    use crate::replication::tests::{START_MS, keyspace, set};
     use larder_cache_policy::eviction_policy::Policy;
 
     /// Writes keys, and returns the targets of some. Half of them are in a slot with a directory.

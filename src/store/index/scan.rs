@@ -5,11 +5,11 @@
 //! that exists throughout a scan is therefore visited, perhaps twice, whatever grows, shrinks,
 //! splits or merges. Hidden slots are skipped. Scans never remove entries, not even expired ones.
 
+use crate::entry_table::EntryTable;
 use crate::index::ScanPosition;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
 use crate::observe::registry::ObserverRegistry;
-use crate::table::EntryTable;
 use crate::value::ValueType;
 use larder_base::rng::Rng;
 

@@ -32,13 +32,13 @@ use super::key::{Key, ShardMap};
 use super::shard::{REUSABLE_MIN_BYTES, Shard};
 use super::shard_set::{AtomicShardSet, ShardSet};
 use crate::compression::shared::Compression;
-use crate::curve::forecast::ReadTotals;
-use crate::curve::{Curve, RealCache};
 use crate::eviction::clock::SharedClock;
 use crate::eviction::reports::Reports;
 use crate::eviction::state::PinnedTotal;
 use crate::eviction::victims::{EvictionSlice, Evictor};
 use crate::expiry::active::{ActiveExpiry, EXPIRED_PER_SLICE};
+use crate::hit_ratio_curve::forecast::ReadTotals;
+use crate::hit_ratio_curve::{Curve, RealCache};
 use crate::memory::ledger::Ledger;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
 use crate::observe::invalidation::PendingModifiedKeys;
@@ -452,7 +452,7 @@ impl Keyspace {
             .max(self.counted_bytes())
     }
 
-    /// Tells the [simulations](crate::curve) the present limit, policy and reads. Call it a few
+    /// Tells the [simulations](crate::hit_ratio_curve) the present limit, policy and reads. Call it a few
     /// times per second.
     pub fn tick_curve(&self, reads: ReadTotals, now_ms: u64) {
         let budget = self.ledger.budget();

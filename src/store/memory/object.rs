@@ -4,7 +4,7 @@
 use crate::cpu;
 use crate::memory::size_class::{allocated_bytes, size_class};
 use crate::value::Value;
-use crate::value::compressed::{Compressible, Totals};
+use crate::value::compressed::{CompressedTotals, Compressible};
 use crate::value::hash::Hash;
 use crate::value::list::List;
 use crate::value::relocator::{Paused, Relocator};
@@ -61,7 +61,7 @@ pub(crate) struct CompressionSums {
     /// The memory of the strings that are too long for it.
     pub(crate) too_long_bytes: usize,
     /// The compressed elements of lists and hashes.
-    pub(crate) elements: Totals,
+    pub(crate) elements: CompressedTotals,
 }
 
 impl CompressionSums {

@@ -1,7 +1,7 @@
 //! Observers of one database: WATCH, blocked clients, keyspace events, client-side caching, slot
 //! migration, replication, snapshots and fill leases.
 //!
-//! Migrations record dirty keys ([`crate::transfer::dirty_keys`]), and slots that are arriving stay
+//! Migrations record dirty keys ([`crate::replication::dirty_keys`]), and slots that are arriving stay
 //! hidden until this node owns them. All of this hangs on one pointer, the
 //! [`super::registry::ObserverRegistry`]. It is null if there are no observers, so a change then
 //! costs a single test.
@@ -18,15 +18,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ahash::RandomState;
 
-use crate::capture::open_slot::OpenSlot;
 use crate::local_slot::LocalSlot;
 use crate::observe::change::{Cause, Change, Edit, KeyState};
 use crate::observe::events::{KeyEvent, KeyEventWithKey};
 use crate::observe::fill_leases::FillLeases;
 use crate::observe::invalidation::ModifiedKeys;
-use crate::transfer::dirty_keys::{DIRTY_KEY_SETS_MAX, DirtyKeys};
-use crate::transfer::journal::Journals;
-use crate::transfer::log::ReplicationLog;
+use crate::replication::dirty_keys::{DIRTY_KEY_SETS_MAX, DirtyKeys};
+use crate::replication::journal::Journals;
+use crate::replication::log::ReplicationLog;
+use crate::snapshot::open_slot::OpenSlot;
 
 /// Bit of a slot's flags: the slot is hidden.
 pub(super) const HIDDEN: u8 = 1 << 7;
@@ -85,7 +85,7 @@ pub(crate) struct Observers {
     pub(crate) journals: Option<Box<Journals>>,
     /// The slot that a snapshot has saved in part.
     pub(crate) open_slot: Option<Box<OpenSlot>>,
-    /// `None` unless a Redis replicates this server ([`crate::capture::changed_keys`]).
+    /// `None` unless a Redis replicates this server ([`crate::snapshot::changed_keys`]).
     pub(crate) changed_keys: Option<Box<DirtyKeys>>,
 }
 

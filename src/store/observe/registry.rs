@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use crate::capture::open_slot::OpenSlot;
+use crate::entry_table::EntryTable;
 use crate::index::Index;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
@@ -14,10 +14,10 @@ use crate::observe::invalidation::ModifiedKeys;
 use crate::observe::observers::{
     DIRTY_KEY_SET, HIDDEN, OBSERVED_KEY_BYTES, Observers, PAUSED, REPLICA,
 };
-use crate::table::EntryTable;
-use crate::transfer::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId};
-use crate::transfer::journal::Journals;
-use crate::transfer::log::ReplicationLog;
+use crate::replication::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId};
+use crate::replication::journal::Journals;
+use crate::replication::log::ReplicationLog;
+use crate::snapshot::open_slot::OpenSlot;
 
 /// The observers of one database in one shard. They exist only while one of them is in use.
 #[derive(Debug, Default)]
@@ -335,7 +335,7 @@ impl ObserverRegistry {
     }
 
     /// Begins to record up to `max_bytes` of dirty keys of slots. `None` if a slot is already
-    /// recorded, or if [`crate::transfer::dirty_keys::DIRTY_KEY_SETS_MAX`] sets are open.
+    /// recorded, or if [`crate::replication::dirty_keys::DIRTY_KEY_SETS_MAX`] sets are open.
     pub(crate) fn open_dirty_keys(
         &mut self,
         slots: impl Iterator<Item = LocalSlot> + Clone,
@@ -616,7 +616,7 @@ mod tests {
     use crate::expiry::active::ActiveExpiry;
     use crate::key::ShardMap;
     use crate::keyspace::Keyspace;
-    use crate::transfer::slots::SlotRole;
+    use crate::replication::slots::SlotRole;
     use larder_cache_policy::eviction_policy::Policy;
 
     /// An outdated copy may have earlier expirations than the present keys at the slot's owner.

@@ -115,13 +115,13 @@ pub trait Compressible {
 
 /// Sums over compressed values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Totals {
+pub(crate) struct CompressedTotals {
     pub(crate) values: u64,
     pub(crate) plain_bytes: u64,
     pub(crate) stored_bytes: u64,
 }
 
-impl Totals {
+impl CompressedTotals {
     fn of_element(stored: &[u8]) -> Self {
         Self {
             values: 1,
@@ -233,7 +233,7 @@ struct DictionaryUse {
 struct CompressionState {
     /// There are several only while a sweep replaces an older dictionary.
     uses: SmallVec<[DictionaryUse; 1]>,
-    totals: Totals,
+    totals: CompressedTotals,
     position: u64,
 }
 
@@ -248,7 +248,7 @@ impl CompressedElements {
     }
 
     #[inline]
-    pub(crate) fn totals(&self) -> Totals {
+    pub(crate) fn totals(&self) -> CompressedTotals {
         self.0
             .as_ref()
             .map(|state| state.totals)
@@ -287,7 +287,7 @@ impl CompressedElements {
     /// Counts a new stored form.
     pub(in crate::value) fn add(&mut self, stored: &[u8], dictionary: Arc<dyn ElementDictionary>) {
         let state = self.0.get_or_insert_default();
-        state.totals.add(Totals::of_element(stored));
+        state.totals.add(CompressedTotals::of_element(stored));
 
         let number = dictionary.number();
         match state.uses.iter_mut().find(|used| used.number == number) {
@@ -304,7 +304,7 @@ impl CompressedElements {
     #[inline(never)]
     pub(in crate::value) fn remove(&mut self, stored: &[u8]) {
         let state = self.0.as_mut().expect("the element was counted");
-        state.totals.subtract(Totals::of_element(stored));
+        state.totals.subtract(CompressedTotals::of_element(stored));
 
         let mut uses = state.uses.iter();
         let at = uses
@@ -333,11 +333,11 @@ impl CompressedElements {
     /// Checks the sums against all elements of the collection.
     #[cfg(test)]
     pub(in crate::value) fn validate<'a>(&self, elements: impl Iterator<Item = Element<'a>>) {
-        let mut totals = Totals::default();
+        let mut totals = CompressedTotals::default();
         let mut counts = [0; 8];
         for element in elements {
             if let Element::Compressed(compressed) = element {
-                totals.add(Totals::of_element(compressed.stored));
+                totals.add(CompressedTotals::of_element(compressed.stored));
                 counts[usize::from(compressed.dictionary_number())] += 1;
             }
         }

@@ -12,7 +12,7 @@
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::transfer::dirty_keys::DirtyKeys;
+use crate::replication::dirty_keys::DirtyKeys;
 
 /// The purpose of a tracker. A collection has at most one of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,7 +15,7 @@ mod traces;
 
 use std::process::ExitCode;
 
-use larder::store::curve::forecast::{FACTORS, PRESENT};
+use larder::store::hit_ratio_curve::forecast::{FACTORS, PRESENT};
 
 use replay::{ACCEPTED_POINTS, Workload, replay};
 use traces::{SPECS, Spec, Trace};

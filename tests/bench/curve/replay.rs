@@ -2,9 +2,9 @@
 //! simulations.
 
 use larder::cache_policy::eviction_policy::Policy;
-use larder::store::curve::SampledKey;
-use larder::store::curve::forecast::{Prediction, ReadTotals};
 use larder::store::db::{ExpiryUpdate, NewString};
+use larder::store::hit_ratio_curve::SampledKey;
+use larder::store::hit_ratio_curve::forecast::{Prediction, ReadTotals};
 use larder::store::key::ShardMap;
 use larder::store::keyspace::{Keyspace, PendingWork};
 

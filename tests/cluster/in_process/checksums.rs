@@ -3,7 +3,7 @@
 
 use larder::config::Config;
 use larder::resp::args::OwnedArgs;
-use larder::store::transfer::digest::SlotChecksum;
+use larder::store::replication::digest::SlotChecksum;
 
 use support::embedded::EmbeddedServer;
 

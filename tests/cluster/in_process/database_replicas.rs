@@ -10,8 +10,8 @@ use larder::peer::node::Node;
 use larder::peer::replication::anti_entropy::KeySampler;
 use larder::store::db::{Db, ExpiryUpdate, NewString};
 use larder::store::key::Key;
-use larder::store::transfer::changeset::ChangesetReader;
-use larder::store::transfer::digest::SlotChecksum;
+use larder::store::replication::changeset::ChangesetReader;
+use larder::store::replication::digest::SlotChecksum;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 

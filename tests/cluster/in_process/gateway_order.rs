@@ -4,7 +4,7 @@
 use larder::base::slot::slot_of;
 use larder::cluster::id::{NodeId, NodeProcess};
 use larder::cluster::slot_table::{Member, SlotTable};
-use larder::command::core::link::{LinkMessage, Refusal};
+use larder::command::core::gateway_link::{LinkMessage, Refusal};
 use larder::hub::cluster::links::{Link, LinkCipher};
 use larder::hub::pubsub::SubscriptionKind;
 use larder::net::transport::Transport;

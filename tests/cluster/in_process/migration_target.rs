@@ -20,8 +20,8 @@ use larder::peer::rpc::message::{CopyRequest, SendTime};
 use larder::peer::rpc::numbers::MessageNumber;
 use larder::peer::slots::ownership::SlotOwnership;
 use larder::store::db::{ExpiryUpdate, NewString};
-use larder::store::transfer::export::SlotExport;
-use larder::store::transfer::send_buffer::SendBuffer;
+use larder::store::replication::export::SlotExport;
+use larder::store::replication::send_buffer::SendBuffer;
 use tokio::runtime::Builder;
 
 use crate::in_process::nodes::{bootstrapped_table, commit, member, migrate};

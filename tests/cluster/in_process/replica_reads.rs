@@ -4,7 +4,7 @@ use larder::base::slot::slot_of;
 use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::SlotTable;
 use larder::store::db::{ExpiryUpdate, NewString};
-use larder::store::transfer::slots::SlotRole;
+use larder::store::replication::slots::SlotRole;
 use std::sync::Arc;
 
 use crate::in_process::nodes::{Node, add_replica, cluster, id};

@@ -37,8 +37,8 @@ use larder::peer::transport::threads::NodeThreads;
 use larder::raft::WriteMode;
 use larder::store::compression::DictionaryName;
 use larder::store::db::{ExpiryUpdate, NewString};
+use larder::store::replication::changeset::ChangesetNumber;
 use larder::store::shard_set::ShardSet;
-use larder::store::transfer::changeset::ChangesetNumber;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 

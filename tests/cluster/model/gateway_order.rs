@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use larder_base::slot::Slot;
-use larder_cluster::gateway_order::failure::{Action, Failure, KeyUse, RequestClass};
-use larder_cluster::gateway_order::{Ending, LinkId, Order, PartId, Scope};
+use larder_cluster::gateway_request_order::failure::{Action, Failure, KeyUse, RequestClass};
+use larder_cluster::gateway_request_order::{Ending, LinkId, Order, PartId, Scope};
 use larder_cluster::id::NodeId;
 use stateright::{Model, Property};
 

@@ -3,7 +3,7 @@
 //!
 //! The model knows what each failure has really done.
 
-use larder_cluster::gateway_order::failure::{Action, Failure, RequestClass, action};
+use larder_cluster::gateway_request_order::failure::{Action, Failure, RequestClass, action};
 use larder_cluster::id::NodeId;
 use stateright::{Model, Property};
 

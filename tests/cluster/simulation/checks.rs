@@ -13,7 +13,7 @@ use larder::peer::node::Node;
 use larder::raft::RaftStatus;
 use larder::store::db::Db;
 use larder::store::index::ScanPosition;
-use larder::store::transfer::digest::{CopyRepair, SlotChecksum};
+use larder::store::replication::digest::{CopyRepair, SlotChecksum};
 
 use crate::current_copies::CurrentCopies;
 use crate::host::Host;

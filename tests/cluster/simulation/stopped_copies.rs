@@ -4,7 +4,7 @@
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::id::NodeId;
 use larder::cluster::slot_set::SlotSet;
-use larder::store::transfer::digest::SAMPLED_NAME_MAX;
+use larder::store::replication::digest::SAMPLED_NAME_MAX;
 
 use crate::faults::start_all;
 use crate::{FORM_MS, SETTLE_MS, World, case_of, clients, find_world};

@@ -3,7 +3,7 @@
 //! Every exception states its reason. An unnecessary exception fails the test.
 
 use crate::commands::table::report;
-use larder::command::core::keys;
+use larder::command::core::key_positions;
 use larder::command::core::registry;
 use larder::command::core::spec::arg::{Arg, ArgType};
 use larder::command::core::spec::category;
@@ -258,7 +258,7 @@ fn our_keys(request: &[String]) -> String {
         return "unknown".to_owned();
     };
     let mut found = Vec::new();
-    let all = keys::for_each_key(entry.spec, args, |at, flags| {
+    let all = key_positions::for_each_key(entry.spec, args, |at, flags| {
         let names = KEY_FLAG_NAMES.iter().filter(|(bit, _)| flags & bit != 0);
         found.push(format!(
             "{} {}",

@@ -8,7 +8,7 @@ use larder::cache_policy::eviction_policy::Policy;
 use larder::peer::replication::changesets::{changes, parts, put_change};
 use larder::store::key::ShardMap;
 use larder::store::keyspace::Keyspace;
-use larder::store::transfer::incoming::IncomingSlots;
+use larder::store::replication::incoming::IncomingSlots;
 use std::sync::OnceLock;
 
 const NOW_MS: u64 = 1_800_000_000_000;

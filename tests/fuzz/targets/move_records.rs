@@ -7,8 +7,8 @@ use larder::base::slot::slot_of;
 use larder::cache_policy::eviction_policy::Policy;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::Keyspace;
-use larder::store::transfer::incoming::IncomingSlots;
-use larder::store::transfer::record::Record;
+use larder::store::replication::incoming::IncomingSlots;
+use larder::store::replication::record::Record;
 use std::sync::OnceLock;
 
 const NOW_MS: u64 = 1_800_000_000_000;

@@ -13,11 +13,11 @@ use larder::cache_policy::eviction_policy::Policy;
 use larder::store::compression::Mode;
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::entry::Queue;
+use larder::store::entry_table::ValueBuffer;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::Keyspace;
-use larder::store::table::ValueBuffer;
-use larder::store::transfer::incoming::IncomingSlots;
-use larder::store::transfer::record::{BodyKind, EntryMeta, Record};
+use larder::store::replication::incoming::IncomingSlots;
+use larder::store::replication::record::{BodyKind, EntryMeta, Record};
 
 const NOW_MS: u64 = 1_800_000_000_000;
 const KEY: &[u8] = b"a";

@@ -12,13 +12,13 @@ use chitchat::{
 use larder::base::format::FormatLevels;
 use larder::base::slot::SpreadDatabase;
 use larder::cluster::bootstrap::PersistedState;
-use larder::cluster::forecast::{KeyCount, NodeMemory};
 use larder::cluster::health::{Bottleneck, TimeoutAdvice};
 use larder::cluster::id::{ClusterId, NodeId};
+use larder::cluster::removal_forecast::{KeyCount, NodeMemory};
 use larder::cluster::saved_node::SavedNode;
 use larder::cluster::slot_table::SlotTable;
 use larder::command::acl::sources::AgreedUsers;
-use larder::command::core::link::{LinkMessage, PROVISIONAL, RESERVED, Refusal};
+use larder::command::core::gateway_link::{LinkMessage, PROVISIONAL, RESERVED, Refusal};
 use larder::command::scripting::function::shared::StoredLibrary;
 use larder::hub::overview::report::Report;
 use larder::hub::pubsub::forward::{ForwardQueues, Records};
@@ -32,7 +32,7 @@ use larder::peer::transport::noise::{self, ClusterSecret, OPENING_BYTES, Secrets
 use larder::raft::{RaftMessage, RaftReply, StoredState};
 use larder::resp::args::OwnedArgs;
 use larder::resp::reply::{Proto, Reply};
-use larder::store::transfer::journal::Journal;
+use larder::store::replication::journal::Journal;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use support::frame::Frame;

@@ -116,7 +116,7 @@ const BANS: &[Ban] = &[
         words: &["lock_key", "hold_key", "lock_shards", "relock_reserved"],
         within: &["src/command"],
         except: &[
-            "src/command/core/data.rs",
+            "src/command/core/database.rs",
             "src/command/dispatch/locks/hot_reads.rs",
             "src/command/dispatch/locks/mod.rs",
             "src/command/scripting/run_control.rs",
@@ -133,7 +133,7 @@ const BANS: &[Ban] = &[
             "src/cluster/slot_table/in_sync/mod.rs",
             "src/cluster/slot_table/mod.rs",
             "src/cluster/slot_table/tests.rs",
-            "src/command/core/link/mod.rs",
+            "src/command/core/gateway_link/mod.rs",
             "src/command/scripting/function/shared.rs",
             "src/hub/overview/report.rs",
             "src/peer/control/bootstrap/files.rs",

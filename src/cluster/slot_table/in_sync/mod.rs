@@ -21,7 +21,7 @@ use super::entries::SlotEntry;
 use super::validate::InvalidTable;
 use super::{ChangeError, Member, SlotRange, SlotTable};
 use crate::id::{NodeId, NodeProcess};
-use crate::placement::NO_OWNER;
+use crate::slot_placement::NO_OWNER;
 use crate::slot_set::SlotSet;
 use larder_base::limits::REPLICAS_MAX;
 

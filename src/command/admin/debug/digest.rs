@@ -3,7 +3,7 @@
 //! Equal contents have equal digests, whatever their encoding. They differ from Redis's digests.
 
 use larder_store::db::{Db, Found};
-use larder_store::table::ValueBuffer;
+use larder_store::entry_table::ValueBuffer;
 use larder_store::value::digest::{of_bytes, of_value};
 
 /// A digest, of which 160 bits are shown.

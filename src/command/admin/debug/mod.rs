@@ -13,8 +13,8 @@ use crate::admin::introspect::help_row;
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, Flags, LOADING, NOSCRIPT, STALE};
+use crate::core::spec::handling::GatewayRule;
 use crate::core::spec::key_spec::{KeySpec, RO};
-use crate::core::spec::rules::GatewayRule;
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::object::encoding_name;
 use larder_base::glob;
@@ -27,9 +27,9 @@ use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
 use larder_resp::reply_schema::Schema;
 use larder_store::db::{Db, ExpiryUpdate, NewString};
+use larder_store::entry_table::ValueBuffer;
 use larder_store::index::scan::ScanCursor;
 use larder_store::key::Key;
-use larder_store::table::ValueBuffer;
 use larder_store::value::ValueRef;
 
 /// Rows of the command table.

@@ -7,8 +7,8 @@ use crate::core::context::Cx;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::db::{Db, ExpiryUpdate};
+use larder_store::entry_table::ValueBuffer;
 use larder_store::key::Key;
-use larder_store::table::ValueBuffer;
 use larder_store::value::Thresholds;
 use larder_store::value::rdb::{self, Dialect};
 

@@ -4,7 +4,7 @@
 //! So one walk reads all their counters.
 
 use crate::core::context::Cx;
-use crate::core::data::Data;
+use crate::core::database::Data;
 use larder_base::limits::DATABASES_MAX;
 use larder_hub::stats::AverageTtl;
 use larder_store::keyspace::Keyspace;

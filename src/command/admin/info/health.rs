@@ -3,7 +3,7 @@
 //! it hides the cluster otherwise.
 
 use crate::admin::info::{InfoContext, InfoText};
-use larder_cluster::forecast::Shortfall;
+use larder_cluster::removal_forecast::Shortfall;
 use larder_cluster::slot_table::Member;
 use larder_hub::events::losses;
 

@@ -24,7 +24,7 @@ use crate::admin::info::census::Census;
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{LOADING, STALE};
-use crate::core::spec::rules::{GatewayRule, NodeMerge, SentinelRule};
+use crate::core::spec::handling::{GatewayRule, NodeMerge, SentinelRule};
 use crate::core::spec::{CommandGroup, Spec, category};
 use larder_hub::clients::flag;
 use larder_hub::stats::cluster::{Counters, NodeTotals};

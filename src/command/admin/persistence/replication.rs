@@ -11,7 +11,7 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{
     ADMIN, ALLOW_BUSY, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE,
 };
-use crate::core::spec::rules::SentinelRule;
+use crate::core::spec::handling::SentinelRule;
 use crate::core::spec::{CommandGroup, Spec, SpecBuilder, category};
 use larder_base::num::parse_i64;
 use larder_hub::clients::flag;
@@ -20,7 +20,7 @@ use larder_rdb::version::RdbVersion;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
-use larder_store::capture::walk::find_field_ttl_keys;
+use larder_store::snapshot::walk::find_field_ttl_keys;
 
 /// Clients that receive a snapshot or wait for one. Each has a thread.
 const RECEIVERS_MAX: usize = 4;

@@ -3,7 +3,7 @@
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
-use crate::core::spec::rules::GatewayRule;
+use crate::core::spec::handling::GatewayRule;
 use crate::core::spec::{CommandGroup, Spec, category};
 use crate::core::wait::Progress;
 use larder_base::wait::Wait;

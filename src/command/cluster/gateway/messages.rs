@@ -2,7 +2,7 @@
 
 use crate::admin::tracking;
 use crate::core::cover::parse_ranges;
-use crate::core::link::LinkMessage;
+use crate::core::gateway_link::LinkMessage;
 use crate::core::session::{Origin, Session};
 use larder_hub::Hub;
 use larder_hub::security::user::user_id;

@@ -32,7 +32,7 @@ pub use crate::dispatch::route::may_have_effects;
 use crate::core::context::WorkerLocal;
 use crate::core::registry::Command;
 use crate::core::session::Session;
-use crate::core::spec::rules::{GatewayRule, MultiRule, NodeMerge, TransferRule};
+use crate::core::spec::handling::{GatewayRule, MultiRule, NodeMerge, TransferRule};
 use crate::data::keyspace::{existing_database, parse_database_number};
 use crate::dispatch::route::{
     AdmitError, DataScope, admit_without_data, data_scope, needs_lease, needs_one_node, publishes,

@@ -1,7 +1,7 @@
 //! What the admission and the gateway's plans both must know about the parts of a request.
 
 use crate::core::registry::Command;
-use crate::core::spec::rules::SlotMerge;
+use crate::core::spec::handling::SlotMerge;
 use crate::data::string::multi::MsetexRequest;
 use larder_base::slot::Slot;
 use larder_base::slot::SpreadDatabase;

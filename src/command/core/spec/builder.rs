@@ -5,12 +5,12 @@ use crate::core::spec::category::{self, Categories};
 use crate::core::spec::flags::{
     ADMIN, BLOCKING, FAST, Flags, MOVABLEKEYS, NO_AUTH, PUBSUB, READONLY, WRITE,
 };
-use crate::core::spec::key_spec::{
-    BeginSearch, FindKeys, INCOMPLETE, KeySpec, NOT_KEY, VARIABLE_FLAGS,
-};
-use crate::core::spec::rules::{
+use crate::core::spec::handling::{
     AckRule, AuditRule, BlockingRule, GatewayRule, MultiRule, PopRule, ScriptSource, SecretFinder,
     SentinelRule, TimeoutArg,
+};
+use crate::core::spec::key_spec::{
+    BeginSearch, FindKeys, INCOMPLETE, KeySpec, NOT_KEY, VARIABLE_FLAGS,
 };
 use crate::core::spec::{CommandGroup, Handler, KeyFinder, LegacyKeys, Spec};
 use larder_hub::clients::blocked::WaitKind;
@@ -267,13 +267,13 @@ impl SpecBuilder {
     }
 
     /// For a command that changes keys which it does not name, see [`Spec::written_prefix`].
-    pub(crate) const fn written_prefix(mut self, finder: super::rules::PrefixFinder) -> Self {
+    pub(crate) const fn written_prefix(mut self, finder: super::handling::PrefixFinder) -> Self {
         self.spec.written_prefix = Some(finder);
         self
     }
 
     /// Names the arguments that need a permission for channels.
-    pub(crate) const fn channels(mut self, channels: super::rules::ChannelArgs) -> Self {
+    pub(crate) const fn channels(mut self, channels: super::handling::ChannelArgs) -> Self {
         self.spec.channels = Some(channels);
         self
     }

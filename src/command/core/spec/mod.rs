@@ -43,14 +43,14 @@
 //! - `flags`, `category`: command flags and ACL categories
 //! - `key_spec`: the positions of keys, and their flags
 //! - `arg`: the tree of arguments, for the documentation
-//! - `rules`: how transactions, the gateway and replication treat a command
+//! - `handling`: how transactions, the gateway and replication treat a command
 
 pub mod arg;
 mod builder;
 pub mod category;
 pub mod flags;
+pub mod handling;
 pub mod key_spec;
-pub mod rules;
 
 pub use builder::SpecBuilder;
 
@@ -58,10 +58,10 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::category::Categories;
 use crate::core::spec::flags::{Flags, NOSCRIPT, PUBSUB};
-use crate::core::spec::key_spec::{KeyFlags, KeySpec, NOT_KEY};
-use crate::core::spec::rules::{
+use crate::core::spec::handling::{
     AckRule, BlockingRule, GatewayRule, MultiRule, NodeMerge, PopRule, ScriptSource, SecretFinder,
 };
+use crate::core::spec::key_spec::{KeyFlags, KeySpec, NOT_KEY};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
@@ -214,13 +214,13 @@ pub struct Spec {
     /// Returns whether a request accesses keys that are not among its arguments.
     pub hidden_keys: Option<fn(Args<'_>) -> bool>,
     /// The user needs the permission to write all keys with this prefix.
-    pub written_prefix: Option<rules::PrefixFinder>,
+    pub written_prefix: Option<handling::PrefixFinder>,
     /// The arguments that need a permission for channels.
-    pub channels: Option<rules::ChannelArgs>,
+    pub channels: Option<handling::ChannelArgs>,
     /// RESP2 clients may send the command while they are subscribed.
     pub for_subscribers: bool,
-    pub sentinel: rules::SentinelRule,
-    pub audit: rules::AuditRule,
+    pub sentinel: handling::SentinelRule,
+    pub audit: handling::AuditRule,
     /// Operators need the command at a cluster node that cannot confirm their permissions, for lack
     /// of a quorum.
     pub runs_while_joining: bool,

@@ -1,7 +1,7 @@
 //! What a request keeps between its attempts. [`larder_base::wait`] has the reasons for which it
 //! waits, and the rule for each.
 
-pub mod pending;
+pub mod blocked;
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -4,14 +4,14 @@
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{BLOCKING, DENYOOM, WRITE};
+use crate::core::spec::handling::{PopRule, TimeoutArg};
 use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
-use crate::core::spec::rules::{PopRule, TimeoutArg};
 use crate::core::spec::{CommandGroup, Handler, Spec};
-use crate::core::wait::pending::TimeoutReply;
+use crate::core::wait::blocked::TimeoutReply;
 use crate::data::list::lmove::{KEYS as SHIFT_KEYS, move_element};
 use crate::data::list::pop::{KEY_AND_ELEMENTS, LmpopRequest};
 use crate::data::list::{ENDS, parse_end, pop_elements};
-use crate::dispatch::wait::{self, WaitRequest};
+use crate::dispatch::block_client::{self, WaitRequest};
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -126,7 +126,7 @@ type KeyNames<'a> = SmallVec<[&'a [u8]; 4]>;
 
 fn pop_or_block(cx: &mut Cx<'_>, args: Args<'_>, end: ListEnd) -> Result<(), Error> {
     let last = args.len() - 1;
-    let timeout_ms = wait::parse_timeout(&args[last])?;
+    let timeout_ms = block_client::parse_timeout(&args[last])?;
     let names: KeyNames<'_> = args.from_index(1).iter().take(last - 1).collect();
     for &name in &names {
         let key = cx.data.key(name);
@@ -143,7 +143,7 @@ fn pop_or_block(cx: &mut Cx<'_>, args: Args<'_>, end: ListEnd) -> Result<(), Err
 
 fn blmpop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let request = LmpopRequest::parse(args, 2)?;
-    let timeout_ms = wait::parse_timeout(&args[1])?;
+    let timeout_ms = block_client::parse_timeout(&args[1])?;
     if request.pop_first_available(cx)? {
         return Ok(());
     }
@@ -154,12 +154,12 @@ fn blmpop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn blmove(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let from = parse_end(&args[3])?;
     let to = parse_end(&args[4])?;
-    let timeout_ms = wait::parse_timeout(&args[5])?;
+    let timeout_ms = block_client::parse_timeout(&args[5])?;
     move_or_block(cx, args, from, to, timeout_ms)
 }
 
 fn brpoplpush(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let timeout_ms = wait::parse_timeout(&args[3])?;
+    let timeout_ms = block_client::parse_timeout(&args[3])?;
     move_or_block(cx, args, ListEnd::Right, ListEnd::Left, timeout_ms)
 }
 
@@ -182,7 +182,7 @@ fn move_or_block(
 }
 
 fn block(cx: &mut Cx<'_>, keys: &[&[u8]], timeout_ms: Option<u64>) -> Result<(), Error> {
-    wait::block_client(
+    block_client::block_client(
         cx,
         WaitRequest {
             keys,

@@ -7,7 +7,7 @@
 use smallvec::SmallVec;
 
 use crate::core::context::Cx;
-use crate::core::data::Data;
+use crate::core::database::Data;
 use crate::core::options::Options;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};

@@ -2,7 +2,7 @@
 //! derived from them.
 //!
 //! - `pattern`: the patterns of BY and GET
-//! - `run`: sorting, the reply, and STORE
+//! - `execution`: sorting, the reply, and STORE
 //!
 //! Key specs cannot describe the keys of BY and GET patterns, so a request with such a pattern
 //! locks all shards (`follows_patterns`). In a cluster, the pattern must ensure that these keys are
@@ -27,8 +27,8 @@ use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 use smallvec::SmallVec;
 
+mod execution;
 mod pattern;
-mod run;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -281,7 +281,7 @@ fn parse_and_run(cx: &mut Cx<'_>, args: Args<'_>, may_store: bool) -> Result<(),
             error
         }
     })?;
-    run::run(cx, &key, options)
+    execution::run(cx, &key, options)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::core::data::Data;
+use crate::core::database::Data;
 use larder_base::num::IntegerText;
 use larder_store::db::PlainHash;
 use larder_store::value::listpack::Element;

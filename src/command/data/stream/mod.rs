@@ -6,7 +6,7 @@
 //! - [`read`]: XREAD, XREADGROUP
 //! - [`pending`]: XACK, XPENDING
 //! - [`claim`]: XCLAIM, XAUTOCLAIM
-//! - [`group`], [`info`]: XGROUP, XINFO
+//! - [`group`], [`xinfo`]: XGROUP, XINFO
 //!
 //! A stream remains when its last entry is removed. Entries are written from their node straight
 //! into the reply.
@@ -14,7 +14,7 @@
 //! Each command checks its options before or after the lookup of the key, as in Redis, because the
 //! order decides which error a client sees. WATCH ignores changes of consumer groups.
 
-use crate::core::data::Data;
+use crate::core::database::Data;
 use crate::data::access::edit_error;
 use crate::data::elements::write_element;
 use larder_base::num::parse_i64;
@@ -33,11 +33,11 @@ use std::borrow::Cow;
 pub(crate) mod add;
 pub(crate) mod claim;
 pub(crate) mod group;
-pub(crate) mod info;
 pub(crate) mod pending;
 pub(crate) mod range;
 pub mod read;
 pub(crate) mod remove;
+pub(crate) mod xinfo;
 
 type BoxedStream = Box<Stream>;
 

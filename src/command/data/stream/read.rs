@@ -8,16 +8,16 @@
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{BLOCKING, READONLY, WRITE};
+use crate::core::spec::handling::TimeoutArg;
 use crate::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, RO};
-use crate::core::spec::rules::TimeoutArg;
 use crate::core::spec::{CommandGroup, Spec};
-use crate::core::wait::pending::TimeoutReply;
+use crate::core::wait::blocked::TimeoutReply;
 use crate::data::elements::check_repeats;
 use crate::data::stream::{
     BoxedStream, ENTRY, consumer_or_new, edit, notify_consumer_created, parse_count, parse_id,
     quoted, write_entries, write_entry, write_id, write_if_present,
 };
-use crate::dispatch::wait::{self, WaitRequest};
+use crate::dispatch::block_client::{self, WaitRequest};
 use larder_base::num::parse_i64;
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::{Args, OwnedArgs};
@@ -359,7 +359,7 @@ fn block_or_null(
         .collect();
     let timeout_ms = Some(block_ms).filter(|block_ms| *block_ms > 0);
     let on_timeout = TimeoutReply::NullArray;
-    wait::block_client(
+    block_client::block_client(
         cx,
         WaitRequest {
             keys: &keys,

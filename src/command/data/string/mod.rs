@@ -1,7 +1,7 @@
 //! Strings: commands on string values.
 //!
 //! - [`read`]: GET, STRLEN, GETRANGE, SUBSTR
-//! - [`set`]: SET and its older variants, GETEX, GETDEL
+//! - [`write`]: SET and its older variants, GETEX, GETDEL
 //! - `set_options`: the options of SET and GETEX
 //! - [`multi`]: MGET, MSET, MSETNX, MSETEX
 //! - [`compare`]: DELEX, DELIFEQ, DIGEST
@@ -40,8 +40,8 @@ pub(crate) mod increx;
 pub(crate) mod lcs;
 pub(crate) mod multi;
 pub(crate) mod read;
-pub(crate) mod set;
 pub(crate) mod set_options;
+pub(crate) mod write;
 
 /// Rejects an entry that is not a string.
 ///

@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use hashbrown::HashTable;
 
 use crate::core::context::Cx;
-use crate::core::data::Data;
+use crate::core::database::Data;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};

@@ -4,14 +4,14 @@
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{BLOCKING, FAST, WRITE};
+use crate::core::spec::handling::{PopRule, TimeoutArg};
 use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
-use crate::core::spec::rules::{PopRule, TimeoutArg};
 use crate::core::spec::{CommandGroup, Spec};
-use crate::core::wait::pending::TimeoutReply;
+use crate::core::wait::blocked::TimeoutReply;
 use crate::data::access::{CreateMissing, KEY};
 use crate::data::elements::{parse_pop_count, write_element};
 use crate::data::zset::{notify_removal, parse_at_least};
-use crate::dispatch::wait::{self, WaitRequest};
+use crate::dispatch::block_client::{self, WaitRequest};
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -235,14 +235,14 @@ fn bzpopmax(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn pop_or_block(cx: &mut Cx<'_>, args: Args<'_>, end: ZsetEnd) -> Result<(), Error> {
     let last = args.len() - 1;
-    let timeout_ms = wait::parse_timeout(&args[last])?;
+    let timeout_ms = block_client::parse_timeout(&args[last])?;
     let keys: Vec<&[u8]> = args.iter().take(last).skip(1).collect();
     for key in &keys {
         if pop(cx, key, end, 1, PopReplyForm::FlatOfKey)? {
             return Ok(());
         }
     }
-    wait::block_client(
+    block_client::block_client(
         cx,
         WaitRequest {
             keys: &keys,
@@ -255,12 +255,12 @@ fn pop_or_block(cx: &mut Cx<'_>, args: Args<'_>, end: ZsetEnd) -> Result<(), Err
 
 fn bzmpop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let request = ZmpopRequest::parse(args.from_index(2))?;
-    let timeout_ms = wait::parse_timeout(&args[1])?;
+    let timeout_ms = block_client::parse_timeout(&args[1])?;
     if request.pop(cx)? {
         return Ok(());
     }
     let keys: Vec<&[u8]> = request.keys().collect();
-    wait::block_client(
+    block_client::block_client(
         cx,
         WaitRequest {
             keys: &keys,

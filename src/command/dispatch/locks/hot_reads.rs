@@ -10,7 +10,7 @@ use crate::cache::refresh::is_refresh_time;
 use crate::core::context::Cx;
 use crate::core::hot_keys::HotKeys;
 use crate::core::locked_shards::ShardLock;
-use crate::dispatch::wait;
+use crate::dispatch::block_client;
 use larder_config::choices::WriteAcks;
 use larder_store::db::Found;
 use larder_store::index::prefetch::PrefetchTarget;
@@ -76,7 +76,7 @@ pub(crate) fn lock_keys<'k>(
 /// reads that wait for replicas all need the exclusive lock.
 fn may_share(cx: &Cx<'_>) -> bool {
     !cx.session.caching.on
-        && !wait::has_waited(cx)
+        && !block_client::has_waited(cx)
         && cx.worker.config().cluster_write_acks != WriteAcks::All
 }
 

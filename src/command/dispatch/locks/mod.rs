@@ -9,12 +9,12 @@
 pub(crate) mod hot_reads;
 
 use crate::core::context::Cx;
-use crate::core::data::Data;
-use crate::core::keys;
+use crate::core::database::Data;
+use crate::core::key_positions;
 use crate::core::registry::Command;
 use crate::core::session::RunMode;
 use crate::core::spec::flags::{NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE};
-use crate::core::spec::rules::{GatewayRule, MultiRule};
+use crate::core::spec::handling::{GatewayRule, MultiRule};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::dispatch::prefetch::{Access, Lookahead};
 use crate::dispatch::route::{self, AdmitError};
@@ -116,7 +116,7 @@ fn hash_keys(
         let add = |at: usize, _| {
             shards.insert(lookahead.add_command_key(data.keyspace, data.db, &args[at]))
         };
-        keys::for_each_key(spec, args, add).ok()?;
+        key_positions::for_each_key(spec, args, add).ok()?;
     }
     Some(shards)
 }
@@ -178,7 +178,7 @@ pub(crate) fn needed_shards(
         }
         let mut shards = ShardSet::EMPTY;
         let visited =
-            keys::for_each_key(spec, args, |at, _| shards.insert(data.key(&args[at]).shard));
+            key_positions::for_each_key(spec, args, |at, _| shards.insert(data.key(&args[at]).shard));
         // With malformed arguments the handler fails, but may access any shard first. A script
         // without keys needs no locks at first.
         let is_whole = visited.is_ok() || spec.has(NO_MANDATORY_KEYS);

@@ -3,7 +3,7 @@
 use crate::core::context::Cx;
 use crate::core::spec::Spec;
 use crate::core::spec::flags::{MAY_REPLICATE, READONLY};
-use crate::core::spec::rules::ScriptSource;
+use crate::core::spec::handling::ScriptSource;
 use crate::scripting::eval::{
     READ_KEYS_NOTED, WRITE_KEYS_NOTED, monitor_refused, parse_keys_and_argv, permissions, row,
     run_on_engine,

@@ -4,10 +4,10 @@ use crate::admin::introspect::help_row;
 use crate::core::context::{Cx, WorkerState};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ALLOW_BUSY, DENYOOM, Flags, NOSCRIPT, WRITE};
-use crate::core::spec::rules::{GatewayRule, NodeMerge};
+use crate::core::spec::handling::{GatewayRule, NodeMerge};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::scripting::function::interpreter_cache::FunctionCache;
-use crate::scripting::function::{dump, list, shared};
+use crate::scripting::function::{dump, inspect, shared};
 use crate::scripting::run_control;
 use larder_hub::Hub;
 use larder_hub::scripting::functions::{LibraryError, RestorePolicy};
@@ -62,7 +62,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .summary("Terminates a running function that has not written.")
         .reply(Schema::Ok)
         .finish(),
-    row("list", list::list, -2, 0)
+    row("list", inspect::list, -2, 0)
         .tips(&["nondeterministic_output_order"])
         .gateway(GatewayRule::ThisNode)
         .follows_database()
@@ -74,7 +74,7 @@ const SUBCOMMANDS: &[Spec] = &[
         ])
         .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any)))
         .finish(),
-    row("stats", list::stats, 2, ALLOW_BUSY)
+    row("stats", inspect::stats, 2, ALLOW_BUSY)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .gateway(GatewayRule::ThisNode)
         .complexity("O(1).")

@@ -2,7 +2,7 @@
 //!
 //! - [`call`]: FCALL and FCALL_RO.
 //! - [`manage`]: FUNCTION LOAD, DELETE, FLUSH and KILL, and the table of subcommands.
-//! - [`list`]: FUNCTION LIST and STATS.
+//! - [`inspect`]: FUNCTION LIST and STATS.
 //! - [`dump`]: FUNCTION DUMP and RESTORE.
 //! - [`shared`]: changes of the libraries in a cluster.
 //! - [`interpreter_cache`]: each worker's interpreter and the libraries loaded into it.
@@ -12,7 +12,7 @@
 
 pub(crate) mod call;
 pub(crate) mod dump;
+pub(crate) mod inspect;
 pub(crate) mod interpreter_cache;
-pub(crate) mod list;
 pub mod manage;
 pub mod shared;

@@ -14,7 +14,7 @@ use super::{InSyncSets, ReplicaCopies};
 use crate::replication::primary::ReplicaStreams;
 use crate::replication::repair::Repair;
 use crate::slots::ownership::UnloggedSlots;
-use larder_cluster::copies::{CopyEvent, CopyState, Liveness};
+use larder_cluster::copy_states::{CopyEvent, CopyState, Liveness};
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::Member;

@@ -7,7 +7,7 @@ use super::InSyncSets;
 use crate::replication::copy_batches::EndedBatch;
 use crate::replication::error::TransferError;
 use crate::replication::primary::CopyWork;
-use larder_cluster::copies::CopyState;
+use larder_cluster::copy_states::CopyState;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_config::choices::EvictionPolicy;

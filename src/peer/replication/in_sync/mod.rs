@@ -28,13 +28,13 @@ use crate::replication::primary::ReplicaStreams;
 use crate::slots::copies::report_forbidden;
 use larder_base::clock::{MonoTime, RunTime};
 use larder_base::invariant;
-use larder_cluster::copies::{CopyEvent, CopyState, CopyStates, TableFacts};
+use larder_cluster::copy_states::{CopyEvent, CopyState, CopyStates, TableFacts};
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::replica_placement::Partners;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::in_sync::ReplicaChange;
 use larder_cluster::slot_table::{SlotTable, TableVersion};
-use larder_store::transfer::changeset::ChangesetNumber;
+use larder_store::replication::changeset::ChangesetNumber;
 
 /// Time between two checks while there is work, and between two proposals of this node.
 const PERIOD: Duration = Duration::from_millis(100);

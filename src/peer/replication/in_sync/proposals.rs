@@ -8,7 +8,7 @@ use super::{InSyncSets, PERIOD, ReplicaCopies};
 use crate::replication::primary::ReplicaStreams;
 use crate::table_client::SubmitError;
 use larder_base::clock::RunTime;
-use larder_cluster::copies::{CopyEvent, CopyState};
+use larder_cluster::copy_states::{CopyEvent, CopyState};
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_cluster::slot_table::{Sickness, TableChange};

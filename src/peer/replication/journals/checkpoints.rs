@@ -14,8 +14,8 @@ use crate::replication::checksum::digest_seed;
 use crate::replication::clock_steps;
 use crate::task_yield::{LOCK_WAIT, yield_to_others};
 use larder_cluster::slot_table::SlotTable;
-use larder_store::transfer::changeset::ChangesetNumber;
-use larder_store::transfer::journal::Checkpoint;
+use larder_store::replication::changeset::ChangesetNumber;
+use larder_store::replication::journal::Checkpoint;
 use larder_store::value::digest::of_bytes;
 
 /// Time between two rounds. A node that returns also gets the keys of the last one before it left.

@@ -13,8 +13,8 @@ use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
-use larder_store::transfer::journal::KeyNames;
-use larder_store::transfer::slot_journal::{JournalSpan, JournalTail};
+use larder_store::replication::journal::KeyNames;
+use larder_store::replication::slot_journal::{JournalSpan, JournalTail};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Spans that one request names.

@@ -1,4 +1,4 @@
-//! The use of the [journals](larder_store::transfer::journal), by which a node that returns gets
+//! The use of the [journals](larder_store::replication::journal), by which a node that returns gets
 //! only the keys that have changed.
 //!
 //! - `checkpoints`: the primary's task that adds checkpoints, and lets the journals drop old ones

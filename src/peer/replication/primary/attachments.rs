@@ -13,7 +13,7 @@ use crate::transport::stream_link::StreamLink;
 use larder_base::slot::Slot;
 use larder_cluster::id::NodeProcess;
 use larder_cluster::slot_set::SlotSet;
-use larder_store::transfer::incoming::LostKey;
+use larder_store::replication::incoming::LostKey;
 
 /// What the attempts to attach a replica have found out about it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::share::Share;
 use crate::task_yield::LOCK_WAIT;
 use larder_store::keyspace::guard::ShardGuard;
+use larder_store::replication::changeset::ChangesetNumber;
+use larder_store::replication::log::SealCost;
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::changeset::ChangesetNumber;
-use larder_store::transfer::log::SealCost;
 
 /// Replicas lag once the backlog exceeds its bound divided by this, because a bulk load can fill it
 /// within milliseconds.

@@ -12,7 +12,7 @@ use crate::rpc::numbers::{AttachmentNumber, CopyNumber};
 use larder_base::invariant;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
-use larder_store::transfer::changeset::ChangesetNumber;
+use larder_store::replication::changeset::ChangesetNumber;
 
 impl ReplicaStreams {
     /// The lock that a first copy to a node holds.

@@ -7,8 +7,8 @@ use crate::replication::stream::StreamSlots;
 use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 use larder_store::local_slot::LocalSlot;
+use larder_store::replication::changeset::ChangesetNumber;
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::changeset::ChangesetNumber;
 
 /// A replica whose streams continue in slots that this node has taken over.
 struct Adopter {

@@ -39,7 +39,7 @@ use larder_cluster::id::{NodeId, NodeProcess};
 use larder_cluster::slot_set::SlotSet;
 use larder_hub::Hub;
 use larder_store::compression::DictionaryName;
-use larder_store::transfer::changeset::ChangesetNumber;
+use larder_store::replication::changeset::ChangesetNumber;
 
 /// A replica that makes progress may lag by this many times the time that one without progress has.
 const LAG_PER_STALL: u32 = 4;

@@ -28,9 +28,9 @@ use larder_base::slot::Slot;
 use larder_cluster::id::NodeId;
 use larder_hub::Hub;
 use larder_store::keyspace::Keyspace;
+use larder_store::replication::changeset::ChangesetNumber;
+use larder_store::replication::incoming::LostKey;
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::changeset::ChangesetNumber;
-use larder_store::transfer::incoming::LostKey;
 
 /// Time between two checks of a share that does not rest.
 const ACTIVE_CHECK: Duration = Duration::from_millis(50);

@@ -27,9 +27,9 @@ use larder_hub::memory::allocator::with_reused_pages;
 use larder_hub::memory::clients::ArrivingChange;
 use larder_store::compression::Dictionary;
 use larder_store::keyspace::ExpiryPause;
-use larder_store::transfer::changeset::ChangesetNumber;
-use larder_store::transfer::incoming::{ApplyError, IncomingSlots, LostKey, RECORDS_PER_STEP};
-use larder_store::transfer::record::Record;
+use larder_store::replication::changeset::ChangesetNumber;
+use larder_store::replication::incoming::{ApplyError, IncomingSlots, LostKey, RECORDS_PER_STEP};
+use larder_store::replication::record::Record;
 
 /// Bytes of changes that are applied without a pause.
 const BYTES_PER_TURN: usize = 64 * 1024;

@@ -44,7 +44,7 @@ use larder_cluster::slot_set::SlotSet;
 use larder_hub::memory::clients::ArrivingChange;
 use larder_store::compression::{Dictionary, DictionaryName};
 use larder_store::keyspace::Keyspace;
-use larder_store::transfer::incoming::{ApplyError, LostKey};
+use larder_store::replication::incoming::{ApplyError, LostKey};
 
 /// Longest atomic batch: a value of the largest size, and the changes around it.
 const ATOMIC_BATCH_MAX_BYTES: usize = 1 << 30;

@@ -6,8 +6,8 @@ use crate::replication::changesets::{ChangesetPart, PART_HEAD_BYTES, put_change}
 use crate::rpc::numbers::{ChangesetId, MessageNumber};
 use crate::task_yield::LOCK_WAIT;
 use larder_store::keyspace::Keyspace;
+use larder_store::replication::changeset::{ChangesetNumber, ChangesetReader};
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::changeset::{ChangesetNumber, ChangesetReader};
 
 /// Bytes and messages that may await their acknowledgement. One message may exceed the bytes.
 pub(super) const IN_FLIGHT_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -23,8 +23,8 @@ use larder_base::clock::RunTime;
 use larder_cluster::slot_set::SlotSet;
 use larder_store::compression::DictionaryName;
 use larder_store::key::ShardMap;
+use larder_store::replication::changeset::{ChangesetNumber, ChangesetReader};
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::changeset::{ChangesetNumber, ChangesetReader};
 
 /// A message ends with the record that brings it to this length. Its buffers are short, so that the
 /// allocator uses their pages again.

@@ -14,8 +14,8 @@ use larder_store::compression::{Mode, STRING_BYTES_MAX};
 use larder_store::db::{ExpiryUpdate, NewString};
 use larder_store::key::ShardMap;
 use larder_store::keyspace::Keyspace;
+use larder_store::replication::changeset::ChangesetNumber;
 use larder_store::shard_set::ShardSet;
-use larder_store::transfer::changeset::ChangesetNumber;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -16,8 +16,8 @@ use larder_command::import_client::ImportClient;
 use larder_hub::Hub;
 use larder_rdb::reader::BatchReader;
 use larder_resp::args::OwnedArgs;
+use larder_store::entry_table::ValueBuffer;
 use larder_store::index::scan::ScanCursor;
-use larder_store::table::ValueBuffer;
 use larder_store::value::digest::{of_bytes, of_whole_value};
 
 /// Bytes of one read.

@@ -4,7 +4,7 @@
 //! only commands that change keys or functions, and published messages.
 
 use larder_base::num::parse_i64;
-use larder_command::core::keys;
+use larder_command::core::key_positions;
 use larder_command::core::spec::flags::{BLOCKING, WRITE};
 use larder_command::core::spec::{CommandGroup, Spec};
 use larder_command::families;
@@ -78,7 +78,7 @@ pub(crate) fn effect_of(args: Args<'_>) -> Effect<'_> {
         return Effect::Functions;
     }
     let mut found = Vec::new();
-    match keys::for_each_key(spec, args, |at, _| found.extend(args.get(at))) {
+    match key_positions::for_each_key(spec, args, |at, _| found.extend(args.get(at))) {
         Ok(()) if found.is_empty() => Effect::Refused,
         Ok(()) => Effect::Keys(found),
         Err(_) => Effect::Unknown,

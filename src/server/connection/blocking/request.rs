@@ -8,7 +8,7 @@ use tokio::time::Sleep;
 
 use larder_cluster::slot_set::SlotSet;
 use larder_command::core::session::Session;
-use larder_command::core::wait::pending::FillWait;
+use larder_command::core::wait::blocked::FillWait;
 use larder_command::dispatch::blocking::{self, ParkedCommand};
 use larder_hub::Hub;
 use larder_hub::clients::blocked::{UnblockReason, WaitState, Waiter};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::codec::{BLOCK_BYTES_MAX, Encoder, STRING_BYTES_MAX};
-use super::exchange::Dictionaries;
+use super::dictionary_exchange::Dictionaries;
 use super::sample::{Sample, TRAINING_BYTES};
 use super::training::{DICTIONARY_BYTES, train};
 use super::values::{DetachedValue, Head};
@@ -16,7 +16,7 @@ use super::{Mode, State};
 use crate::db::collections::EditOutcome;
 use crate::db::{ExpiryUpdate, PlainString};
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, PendingWork};
-use crate::transfer::tests::{START_MS, keyspace, set};
+use crate::replication::tests::{START_MS, keyspace, set};
 use crate::value::hash::Hash;
 use crate::value::{Thresholds, Value};
 use larder_base::rng::Rng;

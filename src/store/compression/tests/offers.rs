@@ -8,7 +8,7 @@ use super::{cache, get, import, maintain, session, set_rules, token};
 use crate::compression::Mode;
 use crate::compression::training::DICTIONARY_BYTES;
 use crate::keyspace::Keyspace;
-use crate::transfer::tests::{START_MS, keyspace};
+use crate::replication::tests::{START_MS, keyspace};
 use larder_cache_policy::eviction_policy::Policy;
 
 /// So many values fit into a cache only if they are compressed.

@@ -10,7 +10,7 @@
 
 use std::collections::HashSet;
 
-pub use crate::value::hash::table::{Field, FieldTable};
+pub use crate::value::hash::field_table::{Field, FieldTable};
 
 use super::listpack::{Element, Pack, PackBuf, PackOffset};
 use super::{Collection, PackedEncoding, Thresholds, ValueType};
@@ -711,7 +711,7 @@ fn is_valid(bytes: &[u8], with_ttl: bool) -> bool {
 }
 
 mod convert;
+mod field_table;
 mod flat;
-mod table;
 #[cfg(test)]
 mod tests;

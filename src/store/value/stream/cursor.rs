@@ -7,7 +7,7 @@
 use crate::value::listpack::{Element, Pack, PackBuf, PackOffset};
 use crate::value::stream::id::StreamId;
 use crate::value::stream::id_map::{IdMap, IdMapPosition};
-use crate::value::stream::node::{self, EntryHeader, NodeHeader};
+use crate::value::stream::node::{self, NodeHeader, StreamEntryHeader};
 
 /// Entries to check backwards from the end of the last node. Finds the start of a range near the
 /// end quickly.
@@ -156,7 +156,7 @@ fn near_end(
     let mut end = pack.last()?;
     for _ in 0..NEAR_END {
         let flags_at = node::entry_before(pack, end)?;
-        if EntryHeader::read(pack, master, header, flags_at)?.id < start {
+        if StreamEntryHeader::read(pack, master, header, flags_at)?.id < start {
             return Some(end);
         }
         end = pack.prev(flags_at)?;
@@ -166,7 +166,7 @@ fn near_end(
 
 impl<'a> OpenNode<'a> {
     /// Advances to the next entry of this node.
-    fn step(&mut self, direction: Direction) -> Option<EntryHeader> {
+    fn step(&mut self, direction: Direction) -> Option<StreamEntryHeader> {
         let flags_at = match direction {
             Direction::Forward => {
                 self.skip_pairs();
@@ -179,7 +179,7 @@ impl<'a> OpenNode<'a> {
                 flags_at
             }
         };
-        let entry = EntryHeader::read(self.pack, self.master, &self.header, flags_at)?;
+        let entry = StreamEntryHeader::read(self.pack, self.master, &self.header, flags_at)?;
         self.pairs_left = entry.fields;
         self.shared_field_at =
             (entry.flags & node::SAME_FIELDS != 0).then_some(self.header.fields_at);

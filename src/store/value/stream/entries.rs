@@ -9,7 +9,7 @@ use crate::value::listpack::{Pack, PackBuf, PackOffset};
 use crate::value::stream::cursor::{Direction, EntryCursor};
 use crate::value::stream::id::StreamId;
 use crate::value::stream::id_map::IdMap;
-use crate::value::stream::node::{self, EntryHeader, NodeHeader};
+use crate::value::stream::node::{self, NodeHeader, StreamEntryHeader};
 use std::fmt;
 
 /// Limit for a node, and for the strings of one entry.
@@ -322,7 +322,7 @@ impl StreamEntries {
         let header = NodeHeader::read(pack)?;
         let mut end = first_entry_end(pack, master, &header, self.deleted_prefix)?;
         loop {
-            let entry = EntryHeader::read(pack, master, &header, pack.next(end)?)?;
+            let entry = StreamEntryHeader::read(pack, master, &header, pack.next(end)?)?;
             if !entry.is_deleted() {
                 return Some((master, end, entry.id));
             }
@@ -461,12 +461,12 @@ fn find(
     master: StreamId,
     id: StreamId,
     deleted_prefix: Option<(StreamId, PackOffset)>,
-) -> Option<(NodeHeader, EntryHeader)> {
+) -> Option<(NodeHeader, StreamEntryHeader)> {
     let pack = node.as_pack();
     let header = NodeHeader::read(pack)?;
     let mut end = first_entry_end(pack, master, &header, deleted_prefix)?;
     loop {
-        let entry = EntryHeader::read(pack, master, &header, pack.next(end)?)?;
+        let entry = StreamEntryHeader::read(pack, master, &header, pack.next(end)?)?;
         if entry.id >= id {
             return (entry.id == id && !entry.is_deleted()).then_some((header, entry));
         }

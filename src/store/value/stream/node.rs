@@ -60,7 +60,7 @@ impl NodeHeader {
 
 /// The elements of an entry before its fields.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct EntryHeader {
+pub(crate) struct StreamEntryHeader {
     pub flags_at: PackOffset,
     /// [`DELETED`] and [`SAME_FIELDS`].
     pub flags: i64,
@@ -71,7 +71,7 @@ pub(crate) struct EntryHeader {
     pub body_at: PackOffset,
 }
 
-impl EntryHeader {
+impl StreamEntryHeader {
     /// Reads the entry that begins at `flags_at`.
     pub(crate) fn read(
         pack: Pack<'_>,
@@ -138,7 +138,7 @@ pub(crate) fn entry_before(pack: Pack<'_>, count_at: PackOffset) -> Option<PackO
 /// The greatest ID in the node, deleted entries included.
 pub(crate) fn last_id(pack: Pack<'_>, master: StreamId) -> Option<StreamId> {
     let flags_at = entry_before(pack, pack.last()?)?;
-    Some(EntryHeader::read(pack, master, &NodeHeader::read(pack)?, flags_at)?.id)
+    Some(StreamEntryHeader::read(pack, master, &NodeHeader::read(pack)?, flags_at)?.id)
 }
 
 /// Creates a node for a first entry with `pairs`. The header counts that entry, which the caller
@@ -216,7 +216,7 @@ pub(crate) fn push_entry<'p>(
 
 /// Flags an entry as deleted without updating the header. No other element moves, because flags
 /// take one byte.
-pub(crate) fn flag_deleted(node: &mut PackBuf, entry: &EntryHeader) {
+pub(crate) fn flag_deleted(node: &mut PackBuf, entry: &StreamEntryHeader) {
     node.replace_int(entry.flags_at, entry.flags | DELETED);
 }
 
@@ -229,7 +229,7 @@ pub(crate) fn drop_deleted_behind(node: &mut PackBuf, master: StreamId, last_id:
             .as_pack()
             .last()
             .and_then(|last| entry_before(node.as_pack(), last))
-        && let Some(entry) = EntryHeader::read(node.as_pack(), master, &header, flags_at)
+        && let Some(entry) = StreamEntryHeader::read(node.as_pack(), master, &header, flags_at)
         && entry.is_deleted()
         && entry.id > last_id
     {
@@ -276,7 +276,7 @@ fn check_entries(pack: Pack<'_>, master: StreamId) -> Option<bool> {
     let mut deleted = 0;
     let mut before = None;
     while let Some(flags_at) = pack.next(end) {
-        let entry = EntryHeader::read(pack, master, &header, flags_at)?;
+        let entry = StreamEntryHeader::read(pack, master, &header, flags_at)?;
         if !(0..=DELETED | SAME_FIELDS).contains(&entry.flags) || entry.fields > pack.len() {
             return None;
         }

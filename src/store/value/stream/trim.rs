@@ -6,7 +6,7 @@
 use crate::value::listpack::{PackBuf, PackOffset};
 use crate::value::stream::entries::{self, StreamEntries};
 use crate::value::stream::id::StreamId;
-use crate::value::stream::node::{self, EntryHeader, NodeHeader};
+use crate::value::stream::node::{self, NodeHeader, StreamEntryHeader};
 
 /// Which entries to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +126,7 @@ fn delete_first(
     while removed < surplus
         && let Some(flags_at) = node.as_pack().next(end)
     {
-        let entry = EntryHeader::read(node.as_pack(), master, &header, flags_at)?;
+        let entry = StreamEntryHeader::read(node.as_pack(), master, &header, flags_at)?;
         if let TrimStrategy::MinId(id) = strategy
             && entry.id >= id
         {

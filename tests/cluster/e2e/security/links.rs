@@ -5,7 +5,7 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use larder::command::core::link::LinkMessage;
+use larder::command::core::gateway_link::LinkMessage;
 use support::client::Client;
 use support::cluster::{Cluster, PEER_PORT};
 use support::frame::Frame;

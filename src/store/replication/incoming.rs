@@ -1,0 +1,1027 @@
+//! Applies the records of a first copy or a stream ([`crate::replication::record`]) to slots that stay
+//! hidden until this node owns them. Later records win.
+//!
+//! Records are applied in the source's order, and never change a slot outside the incoming ones,
+//! whatever they contain. Eviction runs before the shard is locked, as for a client's write. One
+//! call applies at most [`RECORDS_PER_STEP`] records under one hold of one shard's lock. One split
+//! entry and one large collection at a time are assembled outside all locks. Other entries may
+//! arrive between the parts of a collection.
+//!
+//! Records name their keys, but not their database. The caller knows it from the slots of the copy
+//! or of the atomic batch.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::attributes::{Attributes, AttributesBuf, Freshness};
+use crate::compression::elements::arrival::{Arrival, ArrivingKey};
+use crate::compression::{DetachedValue, Dictionary};
+use crate::db::put::NewValue;
+use crate::db::{Db, Found};
+use crate::entry::{AccessStats, Metadata};
+use crate::index::prefetch::prefetch_keys;
+use crate::key::{Key, ShardMap};
+use crate::keyspace::guard::ShardGuard;
+use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, OutOfMemory};
+use crate::memory::arena::ArenaFull;
+use crate::replication::record::{BodyKind, EntryMeta, LONG_VALUE_BYTES, Record, RecordError};
+use crate::replication::send_buffer::SLICE_BYTES;
+use crate::replication::slots::PURGED_PER_STEP;
+use crate::shard::ONLY_DB;
+use crate::value::rdb::{self, CollectionDelta};
+use crate::value::{Thresholds, Value};
+use larder_base::slot::Slot;
+
+/// Records that one call applies.
+pub const RECORDS_PER_STEP: usize = 128;
+/// Bytes after which a call applies no further record.
+const BYTES_PER_STEP: usize = 64 * 1024;
+/// Decoding a collection of this encoded size takes several milliseconds. It is below
+/// [`LONG_VALUE_BYTES`], because short elements expand when they are decoded.
+const SLOW_DECODING_BYTES: usize = LONG_VALUE_BYTES / 8;
+/// Approximate memory of an entry beyond key and value.
+const ENTRY_OVERHEAD_BYTES: usize = 48;
+
+/// Why a record was not applied. Earlier records remain applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ApplyError {
+    /// The bytes are no valid record.
+    Malformed(RecordError),
+    /// A part does not continue the present entry, is longer than the rest of it, or completes a
+    /// key of another slot.
+    OutOfSequence,
+    /// A record concerns a slot that is not incoming.
+    UnexpectedSlot(Slot),
+    /// Memory is full, and no entry may be evicted.
+    OutOfMemory,
+}
+
+impl fmt::Display for ApplyError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Malformed(_) => {
+                f.write_str("malformed record: check that both nodes run the same version")
+            }
+            Self::OutOfSequence => f.write_str("the parts of a large value are out of sequence"),
+            Self::UnexpectedSlot(slot) => write!(f, "slot {} is not incoming", slot.number()),
+            Self::OutOfMemory => {
+                f.write_str("out of memory: raise maxmemory or choose an eviction policy")
+            }
+        }
+    }
+}
+
+impl From<RecordError> for ApplyError {
+    fn from(malformed: RecordError) -> Self {
+        Self::Malformed(malformed)
+    }
+}
+
+impl From<OutOfMemory> for ApplyError {
+    fn from(_: OutOfMemory) -> Self {
+        Self::OutOfMemory
+    }
+}
+
+impl From<ArenaFull> for ApplyError {
+    fn from(_: ArenaFull) -> Self {
+        Self::OutOfMemory
+    }
+}
+
+/// A key for which changes arrived, but which the receiver lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostKey {
+    /// Number of its slot.
+    pub slot: u16,
+    pub name: Vec<u8>,
+}
+
+impl From<&Key<'_>> for LostKey {
+    fn from(key: &Key<'_>) -> Self {
+        Self {
+            slot: key.slot.number(),
+            name: key.bytes.to_vec(),
+        }
+    }
+}
+
+/// The receiving side of a copy or of a stream of changes.
+#[derive(Debug, Default)]
+pub struct IncomingSlots {
+    /// Ascending.
+    slots: Vec<Slot>,
+    /// The keys arrive in bulk, and not in the order of their writes.
+    is_copy: bool,
+    /// The dictionary of the records with stored bytes. Without one, such records are malformed.
+    pub dictionary: Option<Arc<Dictionary>>,
+    partial_entry: Option<PartialEntry>,
+    partial_collection: Option<PartialCollection>,
+    lost_keys: Vec<LostKey>,
+    entries: u64,
+    /// This node's clock minus the source's, including the transmission time.
+    clock_offset_ms: i64,
+}
+
+/// A large collection of which some parts have arrived.
+#[derive(Debug)]
+struct PartialCollection {
+    key: Box<[u8]>,
+    value: Value,
+    arrival: Arrival,
+}
+
+/// An entry of which some parts have arrived.
+#[derive(Debug)]
+struct PartialEntry {
+    meta: EntryMeta,
+    attributes: AttributesBuf,
+    slot: Slot,
+    key: Vec<u8>,
+    key_bytes: usize,
+    value: Vec<u8>,
+    value_bytes: usize,
+}
+
+impl PartialEntry {
+    /// Reserves memory for the whole entry, or fails.
+    fn new(
+        meta: EntryMeta,
+        attributes: Attributes<'_>,
+        slot: Slot,
+        [key_bytes, value_bytes]: [usize; 2],
+    ) -> Result<Self, OutOfMemory> {
+        let mut key = Vec::new();
+        let mut value = Vec::new();
+        let reserved = key
+            .try_reserve_exact(key_bytes)
+            .and_then(|()| value.try_reserve_exact(value_bytes));
+        reserved.map_err(|_| OutOfMemory)?;
+        Ok(Self {
+            meta,
+            attributes: attributes.into(),
+            slot,
+            key,
+            key_bytes,
+            value,
+            value_bytes,
+        })
+    }
+
+    /// Appends a part; false if it is longer than the missing bytes.
+    fn append(&mut self, part: &[u8]) -> bool {
+        let (of_key, of_value) = part.split_at(part.len().min(self.key_bytes - self.key.len()));
+        if of_value.len() > self.value_bytes - self.value.len() {
+            return false;
+        }
+        self.key.extend_from_slice(of_key);
+        self.value.extend_from_slice(of_value);
+        true
+    }
+
+    /// Whether the next part completes an entry that takes long to decode. A string needs no
+    /// decoding.
+    fn next_part_needs_long_decoding(&self) -> bool {
+        let missing = self.key_bytes - self.key.len() + self.value_bytes - self.value.len();
+        self.meta.body != BodyKind::String
+            && self.value_bytes >= SLOW_DECODING_BYTES
+            && missing <= SLICE_BYTES
+    }
+
+    fn is_complete(&self) -> bool {
+        self.key.len() == self.key_bytes && self.value.len() == self.value_bytes
+    }
+}
+
+/// An entry that has arrived. A collection is decoded before the lock is taken.
+struct IncomingEntry<'a> {
+    meta: EntryMeta,
+    attributes: Attributes<'a>,
+    value: NewValue<'a>,
+}
+
+impl IncomingEntry<'_> {
+    /// Gives a compressed value [the form](Db::new_value_of) that its key takes by now.
+    fn for_key(mut self, db: &Db, key: &Key<'_>) -> Option<Self> {
+        if let NewValue::Compressed(value) = self.value {
+            self.value = db.new_value_of(key, value)?;
+        }
+        Some(self)
+    }
+}
+
+/// A change of one key that takes a short time. Its times are those of this node's clock.
+enum IncomingChange<'a> {
+    Entry(IncomingEntry<'a>),
+    Absent,
+    Patch {
+        offset: usize,
+        bytes: &'a [u8],
+    },
+    Expiry {
+        expires_at_ms: Option<u64>,
+        accessed_ms: u64,
+    },
+    Access {
+        accessed_ms: u64,
+    },
+}
+
+/// Short changes of one shard.
+struct Batch<'a> {
+    changes: Vec<(Key<'a>, IncomingChange<'a>)>,
+    /// Length of their records.
+    encoded_bytes: usize,
+    /// Approximate memory that they need.
+    wanted_bytes: usize,
+}
+
+impl IncomingSlots {
+    /// Hides slots of one database and accepts their records. They keep their keys until a record
+    /// replaces or removes them.
+    pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Self {
+        keyspace.hide_slots(slots.iter().copied());
+        Self {
+            is_copy: true,
+            ..Self::of_hidden(slots.iter().copied())
+        }
+    }
+
+    /// Accepts the records of hidden slots of one database.
+    pub fn of_hidden(slots: impl IntoIterator<Item = Slot>) -> Self {
+        let mut slots: Vec<Slot> = slots.into_iter().collect();
+        slots.sort_unstable();
+        Self {
+            slots,
+            ..Self::default()
+        }
+    }
+
+    /// The map of the slots' database.
+    fn shard_map<'a>(&self, keyspace: &'a Keyspace) -> &'a ShardMap {
+        keyspace.map_of_slot(self.slots.first().copied().unwrap_or(Slot::FIRST))
+    }
+
+    fn key<'a>(&self, keyspace: &Keyspace, name: &'a [u8]) -> Key<'a> {
+        self.shard_map(keyspace).key(name)
+    }
+
+    /// Records the clock difference: the next records were sent at `sent_ms` by the source's clock,
+    /// and it is `now_ms` here.
+    pub fn set_clock_offset(&mut self, sent_ms: u64, now_ms: u64) {
+        self.clock_offset_ms = now_ms.cast_signed().saturating_sub(sent_ms.cast_signed());
+    }
+
+    /// Converts a time of the source to this node's clock.
+    fn local_ms(&self, source_ms: u64) -> u64 {
+        source_ms.saturating_add_signed(self.clock_offset_ms)
+    }
+
+    /// Converts the times of an entry to this node's clock.
+    fn localized(&self, meta: EntryMeta) -> EntryMeta {
+        EntryMeta {
+            expires_at_ms: meta
+                .expires_at_ms
+                .map(|expires_at_ms| self.local_ms(expires_at_ms)),
+            accessed_ms: self.local_ms(meta.accessed_ms),
+            ..meta
+        }
+    }
+
+    /// Applies all these records under one hold of a lock. Returns false, and applies none, if they
+    /// need several calls of [`IncomingSlots::apply`], or if their shard stays locked.
+    pub fn apply_at_once(
+        &mut self,
+        keyspace: &Keyspace,
+        records: &[u8],
+        now_ms: u64,
+    ) -> Result<bool, ApplyError> {
+        if records.len() >= BYTES_PER_STEP || self.is_long_step(records) {
+            return Ok(false);
+        }
+        let dictionary = self.dictionary.clone();
+        let batch = self.decode_batch(keyspace, records, dictionary.as_ref())?;
+        if batch.encoded_bytes < records.len() {
+            return Ok(false);
+        }
+        Ok(self.apply_batch(keyspace, batch, now_ms)? == records.len())
+    }
+
+    /// Whether the next call of [`IncomingSlots::apply`] may take long: it decodes a large
+    /// collection, or may reallocate a long string.
+    pub fn is_long_step(&self, records: &[u8]) -> bool {
+        match &self.partial_entry {
+            Some(entry) => entry.next_part_needs_long_decoding(),
+            None => Record::decode(records).is_ok_and(|(record, _)| is_long_patch(&record)),
+        }
+    }
+
+    /// Applies records from the start of `records` and returns their length. Call it again with the
+    /// rest. A length of 0 means that the first record needs another call.
+    pub fn apply(
+        &mut self,
+        keyspace: &Keyspace,
+        records: &[u8],
+        now_ms: u64,
+    ) -> Result<usize, ApplyError> {
+        let (record, length) = Record::decode(records)?;
+        // The parts of an entry are consecutive, so any other record ends an unfinished one.
+        let unfinished = self.partial_entry.take();
+
+        match record {
+            Record::Entry {
+                meta, key, value, ..
+            } if !meta.body.is_whole() => {
+                let key = self.key(keyspace, key);
+                let meta = self.localized(meta);
+                self.append_elements(keyspace, &key, meta, value, now_ms)?;
+                Ok(length)
+            }
+            Record::Entry { .. }
+            | Record::Absent { .. }
+            | Record::Patch { .. }
+            | Record::Expiry { .. }
+            | Record::Access { .. } => {
+                let dictionary = self.dictionary.clone();
+                let batch = self.decode_batch(keyspace, records, dictionary.as_ref())?;
+                self.apply_batch(keyspace, batch, now_ms)
+            }
+            Record::Checkpoint { .. } => self.apply_checkpoints(keyspace, records),
+            Record::Clear { slot } => {
+                let shard_map = self.shard_map(keyspace);
+                if self
+                    .partial_collection
+                    .as_ref()
+                    .is_some_and(|partial| shard_map.slot_of(&partial.key) == slot)
+                {
+                    self.partial_collection = None;
+                }
+
+                self.check_hidden(keyspace, slot)?;
+                // A purge is bounded, so a large slot takes several calls with the same record.
+                Ok(if keyspace.purge_slot(slot, PURGED_PER_STEP) {
+                    length
+                } else {
+                    0
+                })
+            }
+            Record::FirstPart {
+                meta,
+                attributes,
+                slot,
+                key_bytes,
+                value_bytes,
+                part,
+            } => {
+                self.check_hidden(keyspace, slot)?;
+                self.make_room(
+                    keyspace,
+                    keyspace.shard_map().shard_of(slot),
+                    key_bytes.saturating_add(value_bytes),
+                )?;
+
+                let entry = PartialEntry::new(
+                    self.localized(meta),
+                    attributes,
+                    slot,
+                    [key_bytes, value_bytes],
+                )?;
+                self.append_part(keyspace, entry, part, now_ms)?;
+                Ok(length)
+            }
+            Record::Part { part } => {
+                self.append_part(
+                    keyspace,
+                    unfinished.ok_or(ApplyError::OutOfSequence)?,
+                    part,
+                    now_ms,
+                )?;
+                Ok(length)
+            }
+        }
+    }
+
+    /// Applies checkpoints from the start of `records`, and returns their length.
+    fn apply_checkpoints(&self, keyspace: &Keyspace, records: &[u8]) -> Result<usize, ApplyError> {
+        let mut done = 0;
+        for _ in 0..RECORDS_PER_STEP {
+            let Ok((
+                Record::Checkpoint {
+                    slot,
+                    mut checkpoint,
+                    trims,
+                },
+                length,
+            )) = Record::decode(&records[done..])
+            else {
+                break;
+            };
+            self.check_incoming(slot)?;
+            checkpoint.wall_ms = self.local_ms(checkpoint.wall_ms);
+            keyspace.with_slot(slot, |db, local| {
+                if !db.observers.is_hidden(local) {
+                    return Err(ApplyError::UnexpectedSlot(slot));
+                }
+                db.has_changed = true;
+                db.begin_journals().add_checkpoint(local, checkpoint, trims);
+                Ok(())
+            })?;
+            done += length;
+        }
+        Ok(done)
+    }
+
+    fn note_lost(&mut self, db: &mut Db, key: &Key<'_>) {
+        db.begin_journals().note_lost(key.hashed.slot, key.bytes);
+        self.lost_keys.push(key.into());
+    }
+
+    fn make_room(
+        &self,
+        keyspace: &Keyspace,
+        shard: usize,
+        bytes: usize,
+    ) -> Result<(), OutOfMemory> {
+        let reclaimer = keyspace.reclaimer(shard);
+        if self.is_copy {
+            reclaimer.before_load(bytes)
+        } else {
+            reclaimer.before_background_change(bytes)
+        }
+    }
+
+    /// Releases a shard after a change, and keeps the node's own keys from paying for it. A copy in
+    /// bulk has done that in advance.
+    fn release(&self, mut shard: ShardGuard<'_>) {
+        let keyspace = shard.keyspace;
+        if !self.is_copy && keyspace.follows_copies() {
+            let mut garbage = Vec::new();
+            keyspace
+                .ledger
+                .follow_copies(shard.publish_growth(&mut garbage));
+            // Freeing a large collection under the lock would stall the shard's clients.
+            drop(shard);
+            for object in garbage {
+                keyspace.dropper.drop_object(object);
+            }
+        }
+    }
+
+    fn check_hidden(&self, keyspace: &Keyspace, slot: Slot) -> Result<(), ApplyError> {
+        let local = keyspace.shard_map().slot_in_shard(slot);
+        let mut shard = keyspace.lock(keyspace.shard_map().shard_of(slot));
+        let hidden = shard
+            .existing_db_mut(ONLY_DB)
+            .is_some_and(|db| db.observers.is_hidden(local));
+        if hidden {
+            self.check_incoming(slot)
+        } else {
+            Err(ApplyError::UnexpectedSlot(slot))
+        }
+    }
+
+    /// Fails unless the slot is hidden. The node may have become its owner since the record was
+    /// decoded.
+    fn hidden_key<'a>(
+        &self,
+        db: &'a mut Db,
+        key: &'a Key<'a>,
+    ) -> Result<HiddenKey<'a>, ApplyError> {
+        if !db.observers.is_hidden(key.hashed.slot) {
+            return Err(ApplyError::UnexpectedSlot(key.slot));
+        }
+        Ok(HiddenKey { db, key })
+    }
+
+    fn check_incoming(&self, slot: Slot) -> Result<(), ApplyError> {
+        self.slots
+            .binary_search(&slot)
+            .map_err(|_| ApplyError::UnexpectedSlot(slot))?;
+        Ok(())
+    }
+
+    /// Appends a part, and stores the entry once it is complete.
+    fn append_part(
+        &mut self,
+        keyspace: &Keyspace,
+        mut entry: PartialEntry,
+        part: &[u8],
+        now_ms: u64,
+    ) -> Result<(), ApplyError> {
+        if !entry.append(part) {
+            return Err(ApplyError::OutOfSequence);
+        }
+        if !entry.is_complete() {
+            self.partial_entry = Some(entry);
+            return Ok(());
+        }
+
+        let PartialEntry {
+            meta,
+            attributes,
+            slot,
+            key,
+            value,
+            ..
+        } = entry;
+        let key = self.key(keyspace, &key);
+        if key.slot != slot {
+            return Err(ApplyError::OutOfSequence);
+        }
+
+        if !meta.body.is_whole() {
+            return self.append_elements(keyspace, &key, meta, &value, now_ms);
+        }
+
+        self.discard_parts(&key);
+        self.make_room(
+            keyspace,
+            key.shard,
+            key.bytes.len() + value.len() + ENTRY_OVERHEAD_BYTES,
+        )?;
+
+        // Decoding a million members takes a third of a second, so it happens outside the lock.
+        let dictionary = self.dictionary.clone();
+        let value = match meta.body {
+            // A string takes over the buffer.
+            BodyKind::String => NewValue::Decoded(Value::Str(value.into())),
+            body => self.decode_value(body, &value, dictionary.as_ref())?,
+        };
+        let entry = IncomingEntry {
+            meta,
+            attributes: attributes.as_attributes(),
+            value,
+        };
+
+        let mut shard = keyspace.lock(key.shard);
+        self.entries += 1;
+        self.hidden_key(shard.db(ONLY_DB), &key)?
+            .put(Some(entry), now_ms)?;
+        self.release(shard);
+        Ok(())
+    }
+
+    /// Appends a part of a large collection, and stores the collection once it is complete. A
+    /// record of changed elements updates the collection wherever it is.
+    fn append_elements(
+        &mut self,
+        keyspace: &Keyspace,
+        key: &Key<'_>,
+        meta: EntryMeta,
+        part: &[u8],
+        now_ms: u64,
+    ) -> Result<(), ApplyError> {
+        self.check_incoming(key.slot)?;
+        let BodyKind::PartOf { is_first, is_last } = meta.body else {
+            return self.apply_delta(keyspace, key, meta, part, now_ms);
+        };
+
+        let earlier = self
+            .partial_collection
+            .take()
+            .filter(|partial| !is_first && *partial.key == *key.bytes);
+        if earlier.is_none() && !is_first {
+            return Err(ApplyError::OutOfSequence);
+        }
+
+        let (earlier, arrival) = earlier
+            .map(|partial| (partial.value, partial.arrival))
+            .unzip();
+        let value = rdb::append_part(earlier, part, &Thresholds::default(), self.clock_offset_ms);
+        let mut partial = PartialCollection {
+            key: key.bytes.into(),
+            value: value.ok_or(RecordError::Unknown)?,
+            arrival: arrival.unwrap_or_default(),
+        };
+        if let Some(collection) = partial.value.compressible_mut() {
+            let arriving = ArrivingKey {
+                keyspace,
+                db: ONLY_DB,
+                name: key.bytes,
+            };
+            partial.arrival.follow(arriving, collection);
+        }
+
+        // Memory of an incomplete collection is counted nowhere else.
+        self.make_room(
+            keyspace,
+            key.shard,
+            key.bytes.len() + partial.value.heap_bytes() + ENTRY_OVERHEAD_BYTES,
+        )?;
+
+        if !is_last {
+            self.partial_collection = Some(partial);
+            return Ok(());
+        }
+
+        let mut shard = keyspace.lock(key.shard);
+        self.entries += 1;
+        self.hidden_key(shard.db(ONLY_DB), key)?
+            .put(non_empty_collection(meta, partial.value), now_ms)?;
+        self.release(shard);
+        Ok(())
+    }
+
+    /// Drops the parts of a key that now arrives whole.
+    fn discard_parts(&mut self, key: &Key<'_>) {
+        if self
+            .partial_collection
+            .as_ref()
+            .is_some_and(|partial| *partial.key == *key.bytes)
+        {
+            self.partial_collection = None;
+        }
+    }
+
+    /// Takes the keys that the source must resend as a whole, once for each change that could not
+    /// be applied. They expired or were evicted here, or do not match their changes.
+    pub fn take_lost_keys(&mut self) -> Vec<LostKey> {
+        std::mem::take(&mut self.lost_keys)
+    }
+
+    fn apply_delta(
+        &mut self,
+        keyspace: &Keyspace,
+        key: &Key<'_>,
+        meta: EntryMeta,
+        changes: &[u8],
+        now_ms: u64,
+    ) -> Result<(), ApplyError> {
+        let room = changes.len() + ENTRY_OVERHEAD_BYTES;
+        let changes = CollectionDelta::decode(changes).map_err(|_| RecordError::Unknown)?;
+        let apply = |incoming: &Self, value: &mut Value| {
+            changes
+                .apply(value, incoming.clock_offset_ms)
+                .map_err(|_| RecordError::Unknown)
+        };
+
+        if let Some(mut partial) = self
+            .partial_collection
+            .take_if(|partial| *partial.key == *key.bytes)
+        {
+            if !apply(self, &mut partial.value)? {
+                return Err(ApplyError::OutOfSequence);
+            }
+            self.partial_collection = Some(partial);
+            return Ok(());
+        }
+
+        self.make_room(keyspace, key.shard, room)?;
+        let mut shard = keyspace.lock(key.shard);
+        let taken = self.hidden_key(shard.db(ONLY_DB), key)?.take_value();
+        // The lock stays taken: clients may read the copy, and must not see the entry without its
+        // value.
+        let value = match taken {
+            Some(mut value) => apply(self, &mut value)?.then_some(value),
+            None => None,
+        };
+
+        // A copy that does not match its changes is removed, until the source has sent the whole
+        // key.
+        let is_lost = value.is_none();
+        let incoming = value.and_then(|value| non_empty_collection(meta, value));
+
+        self.hidden_key(shard.db(ONLY_DB), key)?
+            .put(incoming, now_ms)?;
+        if is_lost {
+            self.note_lost(shard.db(ONLY_DB), key);
+        }
+        self.release(shard);
+        Ok(())
+    }
+
+    /// Decodes short changes from the start of `records`, within the bounds and as long as they
+    /// belong to one shard.
+    fn decode_batch<'a>(
+        &mut self,
+        keyspace: &Keyspace,
+        records: &'a [u8],
+        dictionary: Option<&'a Arc<Dictionary>>,
+    ) -> Result<Batch<'a>, ApplyError> {
+        let mut run = Vec::new();
+        let mut done = 0;
+        let mut wanted = 0;
+        // A compressed value may have to be expanded under the lock, so its plain bytes count, too.
+        let mut plain_bytes = 0;
+        let mut shard = None;
+        let is_long = self.is_long_step(records);
+
+        while run.len() < RECORDS_PER_STEP
+            && wanted.max(plain_bytes) < BYTES_PER_STEP
+            && done < records.len()
+        {
+            // The next call handles a record of another kind first.
+            let Ok((record, length)) = Record::decode(&records[done..]) else {
+                break;
+            };
+            // Such a patch must begin a call of its own, so that the caller sees it in
+            // `is_long_step`.
+            if !is_long && is_long_patch(&record) {
+                break;
+            }
+            let Some((key, change)) = self.decode_change(record, dictionary)? else {
+                break;
+            };
+
+            let key = self.key(keyspace, key);
+            if *shard.get_or_insert(key.shard) != key.shard {
+                break;
+            }
+            self.check_incoming(key.slot)?;
+
+            if matches!(change, IncomingChange::Entry(..) | IncomingChange::Absent) {
+                self.discard_parts(&key);
+            }
+
+            wanted += match record {
+                Record::Entry {
+                    attributes, value, ..
+                } => {
+                    key.bytes.len() + value.len() + attributes.memory_bytes() + ENTRY_OVERHEAD_BYTES
+                }
+                Record::Patch { bytes, .. } => key.bytes.len() + bytes.len() + ENTRY_OVERHEAD_BYTES,
+                _ => 0,
+            };
+            if let IncomingChange::Entry(entry) = &change
+                && let NewValue::Compressed(value) = &entry.value
+            {
+                plain_bytes += value.head.plain_bytes;
+            }
+
+            run.push((key, change));
+            done += length;
+        }
+
+        Ok(Batch {
+            changes: run,
+            encoded_bytes: done,
+            wanted_bytes: wanted,
+        })
+    }
+
+    /// Applies a batch under one hold of its shard's lock, and returns the length of its records.
+    /// That is 0 if a slow command holds the lock.
+    fn apply_batch(
+        &mut self,
+        keyspace: &Keyspace,
+        batch: Batch<'_>,
+        now_ms: u64,
+    ) -> Result<usize, ApplyError> {
+        let Some(shard) = batch.changes.first().map(|(key, _)| key.shard) else {
+            return Ok(0);
+        };
+
+        // Removals are the way out for a node that is over its limit, so they are never refused.
+        if batch.wanted_bytes > 0 {
+            self.make_room(keyspace, shard, batch.wanted_bytes)?;
+        }
+
+        let Some(mut guard) = keyspace.try_lock_for(shard, BACKGROUND_LOCK_WAIT) else {
+            return Ok(0);
+        };
+        let db = guard.db(ONLY_DB);
+        if batch.changes.len() > 1 {
+            prefetch_keys(db, batch.changes.iter().map(|(key, _)| key.hashed));
+        }
+        for (key, change) in batch.changes {
+            let target = self.hidden_key(db, &key)?;
+            let is_applied = match change {
+                IncomingChange::Entry(entry) => {
+                    self.entries += 1;
+                    target.put(Some(entry), now_ms).map(|()| true)
+                }
+                IncomingChange::Absent => target.put(None, now_ms).map(|()| true),
+                IncomingChange::Patch { offset, bytes } => target.patch(offset, bytes, now_ms),
+                IncomingChange::Expiry {
+                    expires_at_ms,
+                    accessed_ms,
+                } => target.set_expiry(expires_at_ms, accessed_ms, now_ms),
+                IncomingChange::Access { accessed_ms } => {
+                    target.count_access(accessed_ms, now_ms);
+                    Ok(true)
+                }
+            }?;
+
+            if !is_applied {
+                self.note_lost(db, &key);
+            }
+        }
+
+        self.release(guard);
+        Ok(batch.encoded_bytes)
+    }
+
+    /// Decodes a short change and its key; `None` for a record of another kind.
+    fn decode_change<'a>(
+        &self,
+        record: Record<'a>,
+        dictionary: Option<&'a Arc<Dictionary>>,
+    ) -> Result<Option<(&'a [u8], IncomingChange<'a>)>, ApplyError> {
+        Ok(Some(match record {
+            Record::Entry {
+                meta,
+                attributes,
+                key,
+                value,
+            } if meta.body.is_whole() => {
+                let value = self.decode_value(meta.body, value, dictionary)?;
+                (
+                    key,
+                    IncomingChange::Entry(IncomingEntry {
+                        meta: self.localized(meta),
+                        attributes,
+                        value,
+                    }),
+                )
+            }
+            Record::Absent { key } => (key, IncomingChange::Absent),
+            Record::Patch { key, offset, bytes } => (key, IncomingChange::Patch { offset, bytes }),
+            Record::Expiry {
+                key,
+                expires_at_ms,
+                accessed_ms,
+            } => (
+                key,
+                IncomingChange::Expiry {
+                    expires_at_ms: expires_at_ms.map(|expires_at_ms| self.local_ms(expires_at_ms)),
+                    accessed_ms: self.local_ms(accessed_ms),
+                },
+            ),
+            Record::Access { key, accessed_ms } => {
+                let accessed_ms = self.local_ms(accessed_ms);
+                (key, IncomingChange::Access { accessed_ms })
+            }
+            _ => return Ok(None),
+        }))
+    }
+
+    /// Decodes a whole value, and verifies a collection.
+    fn decode_value<'a>(
+        &self,
+        body: BodyKind,
+        bytes: &'a [u8],
+        dictionary: Option<&'a Arc<Dictionary>>,
+    ) -> Result<NewValue<'a>, RecordError> {
+        let collection = match body {
+            BodyKind::String => return Ok(NewValue::String(bytes.into())),
+            BodyKind::Compressed => {
+                let value = dictionary.and_then(|it| DetachedValue::parse(bytes, it));
+                return value.map(NewValue::Compressed).ok_or(RecordError::Unknown);
+            }
+            BodyKind::Packed(encoding) => Value::checked(encoding, bytes),
+            BodyKind::Encoded => Value::decode(bytes),
+            // Unreachable: parts are assembled first.
+            BodyKind::PartOf { .. } | BodyKind::DeltaOf => None,
+        };
+
+        let collection = collection.ok_or(RecordError::Unknown)?;
+        Ok(NewValue::Decoded(
+            collection.with_clock_offset(self.clock_offset_ms),
+        ))
+    }
+
+    /// Number of applied entries. An entry that was sent twice counts twice.
+    pub fn entries(&self) -> u64 {
+        self.entries
+    }
+}
+
+/// A key of a hidden slot in a locked database. Records change nothing else.
+struct HiddenKey<'a> {
+    db: &'a mut Db,
+    key: &'a Key<'a>,
+}
+
+impl HiddenKey<'_> {
+    /// Takes the value out of the entry; `None` if the key does not exist.
+    fn take_value(self) -> Option<Value> {
+        let Self { db, key } = self;
+        let found = db.peek(key)?;
+        db.take_value(found).or_else(|| db.copy_value(found))
+    }
+
+    /// Stores an incoming value, or removes the key.
+    fn put(self, incoming: Option<IncomingEntry<'_>>, now_ms: u64) -> Result<(), ApplyError> {
+        let Self { db, key } = self;
+        if let Some(journals) = db.observers.journals_mut() {
+            journals.note_whole(key.hashed.slot, key.bytes);
+        }
+
+        let found = db.peek(key);
+        let is_live = |IncomingEntry {
+                           meta, attributes, ..
+                       }: &IncomingEntry<'_>| {
+            Freshness::of(meta.expires_at_ms, || attributes.stale_seconds(), now_ms)
+                != Freshness::Expired
+        };
+        // The next change from a primary may prolong the TTL, so a replica removes expired keys
+        // late.
+        let live = incoming
+            .filter(|entry| is_live(entry) || db.observers.is_replica_slot(key.hashed.slot))
+            .and_then(|entry| entry.for_key(db, key));
+        let Some(IncomingEntry {
+            meta,
+            attributes,
+            value,
+        }) = live
+        else {
+            if let Some(found) = found {
+                db.remove(key.hashed, found);
+            }
+            return Ok(());
+        };
+
+        let metadata = Metadata {
+            expires_at_ms: meta.expires_at_ms,
+            raw: meta.raw,
+            attributes,
+        };
+
+        // Most entries are replaced in their cell, so the next look-up need not search the index.
+        let key = &Key {
+            probable_entry: found.map_or(key.probable_entry, |found| db.handle(found)),
+            ..*key
+        };
+
+        let stats = AccessStats {
+            queue: meta.queue,
+            frequency: meta.frequency,
+            accessed_ms: meta.accessed_ms,
+        };
+        db.put_transferred(key, found, value, metadata, stats, now_ms)?;
+        db.sweep_after_edit();
+        Ok(())
+    }
+
+    /// Writes bytes into an incoming string. Returns false if the key is no string of at least
+    /// `offset` bytes.
+    fn patch(self, offset: usize, bytes: &[u8], now_ms: u64) -> Result<bool, ApplyError> {
+        let Self { db, key } = self;
+        let is_long_enough = |found: &Found| {
+            db.string(*found)
+                .is_some_and(|string| string.len() >= offset)
+        };
+        let Some(found) = db.peek(key).filter(is_long_enough) else {
+            return Ok(false);
+        };
+        let Some(found) = db.expand(key, found)? else {
+            return Ok(false);
+        };
+        db.edit_string(key, Some(found), now_ms, |string| {
+            string.write_at(offset, bytes)
+        })?;
+        Ok(true)
+    }
+
+    /// Counts a read of an incoming entry. The key may have been removed or written since.
+    fn count_access(self, accessed_ms: u64, now_ms: u64) {
+        let Self { db, key } = self;
+        let Some(found) = db.peek(key) else { return };
+
+        let handle = db.handle(found);
+        let last_ms = accessed_ms.max(db.table.accessed_ms(handle));
+        db.touch(found, now_ms);
+        db.set_stamp(handle, db.table.clock.stamp_at(last_ms, now_ms));
+    }
+
+    /// Counts an access to an incoming entry, and sets its expiration. Returns false if the key
+    /// does not exist.
+    fn set_expiry(
+        self,
+        expires_at_ms: Option<u64>,
+        accessed_ms: u64,
+        now_ms: u64,
+    ) -> Result<bool, ApplyError> {
+        let Self { db, key } = self;
+        let Some(found) = db.peek(key) else {
+            return Ok(false);
+        };
+        db.touch(found, now_ms);
+        db.set_stamp(
+            db.handle(found),
+            db.table.clock.stamp_at(accessed_ms, now_ms),
+        );
+        if db.expires_at_ms(found) != expires_at_ms {
+            db.set_expiry(key, found, expires_at_ms)?;
+        }
+        Ok(true)
+    }
+}
+
+/// Whether a record patches a string at a large offset. Such a patch may grow the string, which
+/// reallocates all of it.
+fn is_long_patch(record: &Record<'_>) -> bool {
+    matches!(record, Record::Patch { offset, .. } if *offset >= LONG_VALUE_BYTES)
+}
+
+/// An incoming collection; `None` if it is empty.
+fn non_empty_collection<'a>(meta: EntryMeta, value: Value) -> Option<IncomingEntry<'a>> {
+    let attributes = Attributes::default();
+    (!value.is_empty()).then_some(IncomingEntry {
+        meta,
+        attributes,
+        value: NewValue::Decoded(value),
+    })
+}
