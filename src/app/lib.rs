@@ -20,7 +20,7 @@ use larder_base::rng::Rng;
 use larder_base::text::human_memory;
 use larder_base::version;
 use larder_cache_policy::memory_budget::safe_limit_bytes;
-use larder_cluster::routing::SlotRouter;
+use larder_cluster_rules::routing::SlotRouter;
 use larder_command::cache::rule_sources;
 use larder_command::families;
 use larder_command::new_settings::NewSettings;

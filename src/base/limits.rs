@@ -1,6 +1,7 @@
 //! Fixed bounds that several crates share. Relations between them are checked at compile time.
 //!
-//! Other bounds stand beside the code that enforces them, or in the `limits.rs` of their crate. Parameters that an operator may change live in `config`.
+//! Other bounds stand beside the code that enforces them, or in the `limits.rs` of their crate.
+//! Parameters that an operator may change live in `config`.
 
 use std::time::Duration;
 

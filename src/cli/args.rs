@@ -14,7 +14,7 @@ use crate::console::args::ConsoleArgs;
 use crate::import_export::estimate::EstimateArgs;
 use crate::import_export::{ExportArgs, ImportArgs};
 use crate::watch::events::EventsArgs;
-use larder_client::endpoint::{DEFAULT_PORT, ServerUrl};
+use larder_redis_client::endpoint::{DEFAULT_PORT, ServerUrl};
 
 /// Default timeout of a subcommand's steps.
 pub(crate) const STEP_SECONDS: u64 = 5;

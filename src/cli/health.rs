@@ -12,11 +12,11 @@ use crate::output::Output;
 use crate::target::{require_larder, with_address};
 use larder_base::sort::ColdSort;
 use larder_base::text::{counted, duration, time_of_day};
-use larder_client::connection::{Fields, ServerConnection};
-use larder_client::endpoint::ServerTarget;
-use larder_cluster::health::{Health, HealthStatus};
-use larder_cluster::removal_forecast::Shortfall;
+use larder_cluster_rules::health::{Health, HealthStatus};
+use larder_cluster_rules::removal_forecast::Shortfall;
 use larder_hub::overview::model::{Condition, NodeRow, Overview};
+use larder_redis_client::connection::{Fields, ServerConnection};
+use larder_redis_client::endpoint::ServerTarget;
 
 /// Digits of a node id in reports.
 const ID_SHOWN: usize = 8;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use larder_client::connection::{Fields, ServerConnection, fields_of, text_of};
-use larder_client::endpoint::{Endpoint, ServerTarget};
+use larder_redis_client::connection::{Fields, ServerConnection, fields_of, text_of};
+use larder_redis_client::endpoint::{Endpoint, ServerTarget};
 
 /// Maximum length of the status line of `/readyz`, and of the rest of its response.
 const LINE_BYTES_MAX: u64 = 4096;

@@ -10,12 +10,12 @@ use anyhow::bail;
 use crate::args::{ProbeArgs, STEP_SECONDS, ServerFlags};
 use crate::probe::Probe;
 use crate::startup::Sources;
-use larder_client::connection::ServerConnection;
-use larder_client::endpoint::{Endpoint, ServerTarget};
 use larder_config::Config;
 use larder_config::environment::Environment;
 use larder_config::tls::{TlsFiles, TlsOverrides};
 use larder_config::types::BindAddress;
+use larder_redis_client::connection::ServerConnection;
+use larder_redis_client::endpoint::{Endpoint, ServerTarget};
 
 /// The variables that apply where a subcommand has no flag.
 pub(crate) struct Defaults {

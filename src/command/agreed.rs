@@ -17,8 +17,8 @@ use crate::core::context::Cx;
 use crate::core::wait::Progress;
 use crate::core::wait::Proposal;
 use larder_base::wait::Wait;
-use larder_cluster::slot_table::ChangeError;
-use larder_cluster::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
+use larder_cluster_rules::slot_table::ChangeError;
+use larder_cluster_rules::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
 use larder_hub::cluster::AdminError;
 use larder_resp::error::Error;
 

@@ -5,7 +5,7 @@ use crate::admin::config;
 use crate::agreed::{LIBRARIES, PARAMETERS, RULES};
 use crate::cache::rule_sources;
 use crate::scripting::function::shared;
-use larder_cluster::slot_table::SlotTable;
+use larder_cluster_rules::slot_table::SlotTable;
 use larder_hub::Hub;
 use larder_hub::cluster::settings::SettingsInstaller;
 use larder_hub::mailboxes::persistence::Restriction;

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use crate::pool::UpstreamPool;
-use larder_cluster::gateway_request_order::Order;
-use larder_cluster::routing::{RoutingView, VersionedView};
+use larder_cluster_rules::gateway_request_order::Order;
+use larder_cluster_rules::routing::{RoutingView, VersionedView};
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::Session;
 

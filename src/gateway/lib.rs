@@ -25,8 +25,8 @@
 //!
 //! Modules:
 //! - `plan`: splits commands by slot or node, and merges their replies.
-//! - `pipeline`: the forwarded requests of one client. [`larder_cluster::gateway_request_order`] decides
-//!   their order.
+//! - `pipeline`: the forwarded requests of one client.
+//!   [`larder_cluster_rules::gateway_request_order`] decides their order.
 //! - `pending`: one forwarded request and its parts.
 //! - `account`: the memory that the gateway holds for a client.
 //! - `local`: parts that run on this node.

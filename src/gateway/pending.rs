@@ -17,7 +17,7 @@ use larder_base::clock::RunTime;
 use larder_base::limits::REQUEST_MAX_BYTES;
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
-use larder_cluster::gateway_request_order::failure::{KeyUse, RequestClass};
+use larder_cluster_rules::gateway_request_order::failure::{KeyUse, RequestClass};
 use larder_command::cluster::gateway::PartTarget;
 
 use larder_command::core::gateway_link::{LinkClient, LinkMessage, PROVISIONAL};

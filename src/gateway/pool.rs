@@ -12,7 +12,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::limits::{GATEWAY_SCRIPT_UPSTREAMS, GATEWAY_SPARE_UPSTREAMS, GATEWAY_TRANSFER_BYTES};
 use crate::upstream::{Purpose, Upstream, UpstreamKey};
-use larder_cluster::slot_table::Member;
+use larder_cluster_rules::slot_table::Member;
 use larder_hub::Hub;
 use larder_hub::cluster::stalls::LeaseState;
 

@@ -3,8 +3,8 @@
 
 use crate::Hub;
 use crate::cluster::NodeState;
-use larder_cluster::health::{self, Health, HealthStatus, Observations};
-use larder_cluster::removal_forecast::SPREAD_OVER_ZONES;
+use larder_cluster_rules::health::{self, Health, HealthStatus, Observations};
+use larder_cluster_rules::removal_forecast::SPREAD_OVER_ZONES;
 use larder_config::choices::EvictionPolicy;
 
 impl Hub {

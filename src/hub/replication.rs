@@ -5,7 +5,7 @@
 //!
 //! Each shard numbers the changesets of its replication log, and a replica acknowledges them in
 //! order. The replicas of a slot that count are those in sync, and new ones before this node
-//! proposes them as in sync (R7 in `src/cluster/README.md`).
+//! proposes them as in sync (R7 in `src/cluster-rules/README.md`).
 //!
 //! A *detached* copy is in sync, but gets no changes, as that of a stopped member. The first write
 //! to its slot *misses* it, and replies in that slot then wait until the slot table no longer lists
@@ -27,8 +27,8 @@ use crate::clients::{Client, signal};
 use larder_base::limits::SENDERS_MAX;
 use larder_base::lock::{Mutex, MutexGuard, RwLock};
 use larder_base::slot::Slot;
-use larder_cluster::id::NodeId;
-use larder_cluster::slot_set::{SharedSlotSet, SlotSet};
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::slot_set::{SharedSlotSet, SlotSet};
 use larder_store::key::ShardMap;
 use larder_store::keyspace::Keyspace;
 use larder_store::keyspace::log_signals::LogSignals;

@@ -16,7 +16,7 @@ use larder_base::clock::UnixTime;
 use larder_base::format::UnknownLevel;
 use larder_base::lock::Mutex;
 use larder_base::slot::{SLOT_COUNT, Slot};
-use larder_cluster::saved_node::SavedNode;
+use larder_cluster_rules::saved_node::SavedNode;
 use larder_command::data::access::thresholds;
 use larder_command::import_client::ImportClient;
 use larder_hub::Hub;

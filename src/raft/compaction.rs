@@ -9,8 +9,8 @@
 use openraft::ServerState;
 
 use crate::limits::{RAFT_ENTRY_MAX_BYTES, RAFT_LOG_FULL_BYTES, RAFT_SNAPSHOT_BYTES};
-use larder_cluster::slot_table::TableChange;
-use larder_cluster::slot_table::settings::SETTINGS_MAX_BYTES;
+use larder_cluster_rules::slot_table::TableChange;
+use larder_cluster_rules::slot_table::settings::SETTINGS_MAX_BYTES;
 
 use crate::Consensus;
 use crate::storage::RaftStorage;

@@ -1,7 +1,7 @@
 //! Errors of operations on the consensus itself: start, recovery and changes of the voters.
 
-use larder_cluster::id::NodeId;
-use larder_cluster::slot_table::ChangeError;
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::slot_table::ChangeError;
 
 /// Reason that an operation on the consensus failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -7,7 +7,7 @@ use super::{Consensus, ConsensusError};
 use crate::state_file::StoredSnapshot;
 use crate::state_machine::to_raft_snapshot;
 use futures_util::future::BoxFuture;
-use larder_cluster::generation::Generation;
+use larder_cluster_rules::generation::Generation;
 use openraft::raft::StreamAppendError;
 
 impl Consensus {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use larder_base::clock::millis;
 use larder_base::lock::Mutex;
-use larder_cluster::health::{Bottleneck, TimeoutAdvice};
-use larder_cluster::id::NodeId;
+use larder_cluster_rules::health::{Bottleneck, TimeoutAdvice};
+use larder_cluster_rules::id::NodeId;
 
 use crate::Consensus;
 

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use larder_base::clock::{BootTime, Clock};
 use larder_base::lock::Mutex;
-use larder_cluster::generation::Term;
-use larder_cluster::id::NodeId;
+use larder_cluster_rules::generation::Term;
+use larder_cluster_rules::id::NodeId;
 
 /// A term and its leader. In openraft, a node with a higher id can replace the leader within a
 /// term.

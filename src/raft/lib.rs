@@ -47,9 +47,9 @@ use crate::limits::{RAFT_ENTRY_MAX_BYTES, RAFT_LOG_BATCH, RAFT_SNAPSHOT_ENTRIES}
 use larder_base::clock::{BootTime, Clock, millis};
 use larder_base::lock::{Mutex, RwLock};
 use larder_base::rng::Rng;
-use larder_cluster::generation::{Generation, Term};
-use larder_cluster::id::NodeId;
-use larder_cluster::slot_table::{ChangeError, ChangeResult, SlotTable, TableChange};
+use larder_cluster_rules::generation::{Generation, Term};
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::slot_table::{ChangeError, ChangeResult, SlotTable, TableChange};
 
 use crate::latency::RoundTrips;
 use crate::leader_contacts::LeaderContacts;

@@ -1,4 +1,5 @@
-//! Fixed bounds of Raft's log, messages and files. Those that other crates need, too, are in [`larder_base::limits`].
+//! Fixed bounds of Raft's log, messages and files. Those that other crates need, too, are in
+//! [`larder_base::limits`].
 
 use std::time::Duration;
 

@@ -21,9 +21,9 @@ use openraft::{EmptyNode, Instant, OptionalSend, RPCTypes, RaftNetworkFactory, R
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{RAFT_LOG_BATCH, RAFT_MESSAGE_MAX_BYTES};
-use larder_cluster::generation::{Generation, Term};
-use larder_cluster::id::NodeId;
-use larder_cluster::slot_table::SlotTable;
+use larder_cluster_rules::generation::{Generation, Term};
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::slot_table::SlotTable;
 
 use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
 use crate::latency::RoundTrips;

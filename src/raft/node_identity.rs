@@ -14,8 +14,8 @@ use std::path::Path;
 use larder_base::clock::UnixTime;
 use larder_base::format::FormatLevels;
 use larder_base::rng::Rng;
-use larder_cluster::id::NodeId;
-use larder_cluster::saved_node::SavedNode;
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::saved_node::SavedNode;
 
 use super::state_file::{StateFile, StateFileError, StoredState, encode};
 use super::storage::{RaftStorage, WriteMode};

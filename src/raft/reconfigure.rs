@@ -12,8 +12,8 @@ use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, EmptyNode};
 
 use crate::limits::DEMOTION_NOTICE_MAX;
-use larder_cluster::id::NodeId;
-use larder_cluster::voters::VoterCandidate;
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::voters::VoterCandidate;
 
 use super::types::{Metrics, TypeConfig};
 use super::{Consensus, ConsensusError};

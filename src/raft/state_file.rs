@@ -22,9 +22,9 @@ use serde::{Deserialize, Serialize};
 use crate::limits::{RAFT_LOG_MAX, RAFT_STATE_MAX_BYTES};
 use larder_base::file;
 use larder_base::format::{FormatLevels, UnknownLevel};
-use larder_cluster::generation::Generation;
-use larder_cluster::id::NodeId;
-use larder_cluster::slot_table::{SlotTable, TableChange};
+use larder_cluster_rules::generation::Generation;
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::slot_table::{SlotTable, TableChange};
 
 use super::types::{Entry, LogId, Membership, SnapshotMeta, Vote};
 

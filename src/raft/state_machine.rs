@@ -14,8 +14,8 @@ use openraft::type_config::alias;
 use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 
-use larder_cluster::generation::Generation;
-use larder_cluster::slot_table::SlotTable;
+use larder_cluster_rules::generation::Generation;
+use larder_cluster_rules::slot_table::SlotTable;
 
 use super::storage::{RaftStorage, TableSnapshotBuilder};
 use super::types::{LogId, Membership, ProposalResponse, SnapshotMeta, TypeConfig};

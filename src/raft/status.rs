@@ -17,8 +17,8 @@ use openraft::{Instant, ServerState};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
-use larder_cluster::generation::{Generation, Term};
-use larder_cluster::id::NodeId;
+use larder_cluster_rules::generation::{Generation, Term};
+use larder_cluster_rules::id::NodeId;
 
 use super::Timing;
 use super::compaction::Compaction;

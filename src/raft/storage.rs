@@ -25,9 +25,9 @@ use openraft::{Instant, OptionalSend, RaftSnapshotBuilder};
 use crate::limits::RAFT_LOG_BATCH_BYTES;
 use larder_base::format::FormatLevels;
 use larder_base::lock::Mutex;
-use larder_cluster::generation::Generation;
-use larder_cluster::id::NodeId;
-use larder_cluster::slot_table::SlotTable;
+use larder_cluster_rules::generation::Generation;
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::slot_table::SlotTable;
 
 use super::types::{Entry, LogId, RaftInstant, TypeConfig, Vote};
 use crate::latency::WriteTimes;

@@ -9,8 +9,8 @@ use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt_tokio::TokioRuntime;
 use serde::{Deserialize, Serialize};
 
-use larder_cluster::id::NodeId;
-use larder_cluster::slot_table::{ChangeResult, TableChange};
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::slot_table::{ChangeResult, TableChange};
 
 use crate::state_machine::TableStateMachine;
 

@@ -1,4 +1,5 @@
-//! Fixed bounds of requests and replies. Those that other crates need, too, are in [`larder_base::limits`].
+//! Fixed bounds of requests and replies. Those that other crates need, too, are in
+//! [`larder_base::limits`].
 
 use larder_base::limits::ARGS_MAX;
 

@@ -1,4 +1,5 @@
-//! Fixed bounds of the listeners, the workers and their connections. Those that other crates need, too, are in [`larder_base::limits`].
+//! Fixed bounds of the listeners, the workers and their connections. Those that other crates need,
+//! too, are in [`larder_base::limits`].
 
 use std::time::Duration;
 

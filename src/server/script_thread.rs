@@ -13,7 +13,7 @@ use std::thread;
 use tracing::error;
 
 use larder_base::limits::RETRY_INTERVAL;
-use larder_cluster::routing::SlotLocation;
+use larder_cluster_rules::routing::SlotLocation;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::RunMode;
 use larder_command::dispatch::blocking::{self, ParkedCommand};

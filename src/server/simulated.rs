@@ -16,7 +16,7 @@ use crate::worker::{self, WorkerConfig, WorkerHandle};
 use larder_base::limits::HANDOFF_MAX;
 use larder_hub::Hub;
 use larder_hub::clients::NewClient;
-use larder_net::transport::AsyncSocket;
+use larder_socket::transport::AsyncSocket;
 
 /// The connections that wait at a port to be accepted.
 pub type AcceptQueue = mpsc::Receiver<Box<dyn AsyncSocket>>;

@@ -1,7 +1,7 @@
 //! Replies that wait for the replicas of a slot. A list holds the writes that do not wait, so that
 //! a new one needs a decision.
 
-use larder::cluster::id::{NODE_ID_BYTES, NodeId};
+use larder::cluster_rules::id::{NODE_ID_BYTES, NodeId};
 use larder::command::core::spec::handling::AckRule;
 use larder::command::families;
 use larder::config::Config;

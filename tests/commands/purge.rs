@@ -2,7 +2,7 @@
 
 use crate::commands::tracking::tracking;
 use larder::base::slot::slot_of;
-use larder::cluster::slot_set::SlotSet;
+use larder::cluster_rules::slot_set::SlotSet;
 use larder::config::Config;
 use larder::hub::cache::purge::{PURGES_MAX, PurgeProgress};
 use larder::store::index::purge::{PurgeCursor, PurgeTarget, PurgeVisitor};

@@ -417,7 +417,10 @@ fn key_specs_find_keys() {
         assert_eq!(keys_of(layout, request), expected, "{request}");
     }
     let one = OwnedArgs::from_slices(&["get", "k"]);
-    assert_eq!(key_positions::first_routing_arg(&LAYOUTS[2].0, one.as_args()), None);
+    assert_eq!(
+        key_positions::first_routing_arg(&LAYOUTS[2].0, one.as_args()),
+        None
+    );
     assert_eq!(
         key_positions::first_routing_arg(&LAYOUTS[0].0, one.as_args()),
         Some(1)

@@ -8,11 +8,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use larder::base::clock::UnixTime;
-use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
-use larder::cluster::rebalance;
-use larder::cluster::routing::RoutingView;
-use larder::cluster::slot_table::paths::{Diagnosis, NodePath};
-use larder::cluster::slot_table::{Member, Sickness, SlotTable, TableChange};
+use larder::cluster_rules::id::{ClusterId, NodeId, NodeProcess};
+use larder::cluster_rules::rebalance;
+use larder::cluster_rules::routing::RoutingView;
+use larder::cluster_rules::slot_table::paths::{Diagnosis, NodePath};
+use larder::cluster_rules::slot_table::{Member, Sickness, SlotTable, TableChange};
 use larder::config::Config;
 use larder::hub::Hub;
 use larder::hub::cluster::{NodeState, NodeStatus, PeerStatus};

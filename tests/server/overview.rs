@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use larder::cluster::health::HealthStatus;
+use larder::cluster_rules::health::HealthStatus;
 use support::client::Client;
 use support::http;
 use support::overview::{overview, overview_when, page_overview, parse};

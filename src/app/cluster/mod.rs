@@ -28,21 +28,21 @@ use larder_base::limits::SENDERS_MAX;
 use larder_base::limits::{CLUSTER_NAME_MAX_BYTES, GOSSIP_VALUE_MAX_BYTES};
 use larder_base::lock;
 use larder_base::rng::Rng;
-use larder_cluster::saved_node::SavedNode;
-use larder_cluster::slot_set::SlotSet;
-use larder_cluster::slot_table::ClientAddress;
+use larder_cluster_node::control::advertised_address::is_usable_by_others;
+use larder_cluster_node::gossip::metadata::is_safe_text;
+use larder_cluster_node::node::Node;
+use larder_cluster_node::start::{NodeConfig, start as start_node};
+use larder_cluster_node::tick;
+use larder_cluster_node::transport::net::TcpNet;
+use larder_cluster_node::transport::threads::NodeThreads;
+use larder_cluster_rules::saved_node::SavedNode;
+use larder_cluster_rules::slot_set::SlotSet;
+use larder_cluster_rules::slot_table::ClientAddress;
 use larder_config::Config;
 use larder_config::types::BindAddress;
 use larder_hub::Hub;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder_hub::memory::allocator;
-use larder_peer::control::advertised_address::is_usable_by_others;
-use larder_peer::gossip::metadata::is_safe_text;
-use larder_peer::node::Node;
-use larder_peer::start::{NodeConfig, start as start_node};
-use larder_peer::tick;
-use larder_peer::transport::net::TcpNet;
-use larder_peer::transport::threads::NodeThreads;
 use larder_persistence::restart::RestoredNode;
 use larder_raft::WriteMode;
 
@@ -440,9 +440,9 @@ mod tests {
 
     use super::{announced_ip, settings};
     use larder_base::limits::CLUSTER_NAME_MAX_BYTES;
+    use larder_cluster_node::start::NodeConfig;
     use larder_config::Config;
     use larder_config::types::BindAddress;
-    use larder_peer::start::NodeConfig;
 
     fn of(change: impl FnOnce(&mut Config), client: &str) -> Result<NodeConfig, String> {
         let mut config = Config {

@@ -7,8 +7,8 @@ use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use larder_cache_policy::prefix_rules::definition::RuleDefinitions;
+use larder_cluster_node::node::Node;
 use larder_command::cache::rule_sources;
-use larder_peer::node::Node;
 
 /// Saves the rules whenever they change, as long as the node runs. After a failure, the next slot
 /// table causes another attempt.

@@ -9,11 +9,11 @@ use anyhow::bail;
 use tracing::{error, info, warn};
 
 use crate::security::FILE_CHECK;
+use larder_cluster_node::node::Node;
+use larder_cluster_node::transport::noise::{Secrets, stretch};
 use larder_config::Config;
 use larder_config::secret::Secret;
 use larder_hub::security::reloads::Reloaded;
-use larder_peer::node::Node;
-use larder_peer::transport::noise::{Secrets, stretch};
 
 /// The node's own key, which is empty without a secret, and another one that it accepts.
 type Keys = (Vec<u8>, Option<Vec<u8>>);

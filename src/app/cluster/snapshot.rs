@@ -11,12 +11,12 @@ use tokio::time::sleep;
 use crate::cluster::{new_runtime, settings};
 use larder_base::slot::Slot;
 use larder_base::text::counted;
-use larder_cluster::absences::SnapshotProgress;
-use larder_cluster::saved_node::SavedNode;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster_node::node::Node;
+use larder_cluster_node::slots::progress::{self, REPORT_PERIOD};
+use larder_cluster_rules::absences::SnapshotProgress;
+use larder_cluster_rules::saved_node::SavedNode;
+use larder_cluster_rules::slot_set::SlotSet;
 use larder_hub::Hub;
-use larder_peer::node::Node;
-use larder_peer::slots::progress::{self, REPORT_PERIOD};
 use larder_persistence::restart::LoadedFile;
 
 /// A thread that tells the other nodes of the progress of a snapshot, until the value is dropped.

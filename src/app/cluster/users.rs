@@ -13,12 +13,12 @@ use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use larder_base::file::{self, FILE_MODE};
-use larder_cluster::slot_table::TableVersion;
-use larder_cluster::slot_table::settings::SETTINGS_MAX_BYTES;
+use larder_cluster_node::node::Node;
+use larder_cluster_rules::slot_table::TableVersion;
+use larder_cluster_rules::slot_table::settings::SETTINGS_MAX_BYTES;
 use larder_command::acl::sources::{self, AgreedUsers};
 use larder_config::Config;
 use larder_hub::Hub;
-use larder_peer::node::Node;
 
 /// The file has [`AgreedUsers`] in postcard.
 const USERS_FILE: &str = "cluster.users";

@@ -1,6 +1,6 @@
 //! The state of one node and of its slot table, from CLUSTER INFO.
 
-use larder_client::connection::{Fields, ServerConnection};
+use larder_redis_client::connection::{Fields, ServerConnection};
 
 /// The fields of CLUSTER INFO. One that the node's release lacks is empty.
 #[derive(Clone, Debug, Default)]

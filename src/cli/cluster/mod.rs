@@ -25,8 +25,8 @@ use anyhow::{anyhow, bail};
 use clap::{Subcommand, value_parser};
 use larder_base::limits::{CLUSTER_NODES_MAX, DATABASES_MAX, REPLICAS_MAX};
 use larder_base::text::counted;
-use larder_client::connection::ServerConnection;
-use larder_client::endpoint::ServerTarget;
+use larder_redis_client::connection::ServerConnection;
+use larder_redis_client::endpoint::ServerTarget;
 use std::time::Duration;
 
 /// Longest wait for the outcome of a change. A recovery first waits for two leases, each of up to a

@@ -7,8 +7,8 @@ use anyhow::{Context, anyhow, bail};
 
 use crate::health::{HealthInfo, HealthReport};
 use crate::target::NotLarder;
-use larder_client::connection::ServerConnection;
-use larder_client::endpoint::ServerTarget;
+use larder_redis_client::connection::ServerConnection;
+use larder_redis_client::endpoint::ServerTarget;
 
 /// Maximum number of nodes queried concurrently.
 const CONCURRENT_NODES_MAX: usize = 16;

@@ -14,9 +14,9 @@ use crate::watch::{fetch, report};
 use larder_base::clock::Clock;
 use larder_base::slot::SLOT_COUNT;
 use larder_base::text::{count, counted, counted_with_verb};
-use larder_client::connection::ServerConnection;
-use larder_client::endpoint::ServerTarget;
 use larder_hub::overview::model::{Condition, NodeRow, Overview};
+use larder_redis_client::connection::ServerConnection;
+use larder_redis_client::endpoint::ServerTarget;
 
 /// The texts of CLUSTER INFO in the JSON form, each with its name there.
 const JSON_TEXTS: [(&str, &str); 6] = [

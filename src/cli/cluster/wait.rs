@@ -16,9 +16,9 @@ use crate::output::complain;
 use crate::target::NotLarder;
 use larder_base::clock::Clock;
 use larder_base::text::{counted, counted_with_verb};
-use larder_client::connection::ServerConnection;
-use larder_client::endpoint::ServerTarget;
-use larder_cluster::health::Health;
+use larder_cluster_rules::health::Health;
+use larder_redis_client::connection::ServerConnection;
+use larder_redis_client::endpoint::ServerTarget;
 
 /// Time between two rounds.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -240,8 +240,8 @@ mod tests {
     use anyhow::anyhow;
 
     use super::{Activity, ClusterInfo, Health, NodeEntry, Round, STALL_SECONDS};
-    use larder_client::connection::fields_of;
-    use larder_cluster::health::HealthStatus;
+    use larder_cluster_rules::health::HealthStatus;
+    use larder_redis_client::connection::fields_of;
 
     #[test]
     fn a_long_load_or_copy_stalls_only_when_its_bytes_do() {

@@ -11,7 +11,7 @@ use crate::console::render::{Style, contents, error_text, quoted};
 use crate::console::session::SessionOptions;
 use crate::output::{complain, print};
 use larder_base::num::parse_i64;
-use larder_client::connection::ServerConnection;
+use larder_redis_client::connection::ServerConnection;
 use larder_resp::reply_framing::split_elements;
 
 /// Each type with the command that counts its elements, and their name.

@@ -10,7 +10,7 @@ use crate::console::session::SessionOptions;
 use crate::output::{complain, print, print_raw};
 use larder_base::clock::system_boot_time;
 use larder_base::text::human_memory;
-use larder_client::connection::{ServerConnection, fields_of};
+use larder_redis_client::connection::{ServerConnection, fields_of};
 
 const STAT_HEADING: &str = "------- data ------ --------------------- load -------------------- - child -\n\
     keys       mem      clients blocked requests            connections          \n";

@@ -12,9 +12,9 @@ use crate::console::prefix_table;
 use crate::console::render::{self, Printer, Style};
 use crate::output::{complain, escape_controls, print};
 use crate::target::address_flags;
-use larder_client::connection::ServerConnection;
-use larder_client::endpoint::ServerTarget;
-use larder_client::topology::Topology;
+use larder_redis_client::connection::ServerConnection;
+use larder_redis_client::endpoint::ServerTarget;
+use larder_redis_client::topology::Topology;
 
 /// A blocking command or a subscription may wait for any time. Sockets need some limit, so this is
 /// a year.

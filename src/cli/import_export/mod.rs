@@ -22,8 +22,8 @@ use clap::{Args, value_parser};
 
 use crate::output::Output;
 pub(crate) use export::ExportArgs;
-use larder_client::endpoint::ServerTarget;
 use larder_config::Config;
+use larder_redis_client::endpoint::ServerTarget;
 use origin::{Origin, STEP_TIMEOUT};
 
 /// Time between two lines of progress.

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::bail;
 
-use larder_client::endpoint::{Endpoint, ServerTarget};
 use larder_config::Config;
 use larder_config::tls::TlsFiles;
+use larder_redis_client::endpoint::{Endpoint, ServerTarget};
 
 /// Limit for each step with a server. A large value takes long.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(60);

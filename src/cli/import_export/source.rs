@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use larder_client::connection::ServerConnection;
-use larder_client::endpoint::ServerTarget;
-use larder_client::topology::{Topology, hello_field};
 use larder_hub::mailboxes::persistence::{ImportPhase, ImportProgress};
 use larder_persistence::redis::follow::source::ReplicationLink;
+use larder_redis_client::connection::ServerConnection;
+use larder_redis_client::endpoint::ServerTarget;
+use larder_redis_client::topology::{Topology, hello_field};
 
 /// Samples of the commands that show the lag and read the keys.
 const READ_PROBES: [&[&str]; 5] = [

@@ -9,7 +9,6 @@ use redis_protocol::resp2::types::OwnedFrame;
 
 use super::source::Source;
 use larder_base::clock::Clock;
-use larder_client::connection::{fields_of, text_of};
 use larder_persistence::redis::follow::copier::Copier;
 use larder_persistence::redis::follow::keys::{
     DbKey, FetchedValue, KeyReader, VALUE_COMMANDS, strings_of,
@@ -19,6 +18,7 @@ use larder_persistence::redis::follow::source::ReplicationLink;
 use larder_persistence::redis::follow::target::{ImportTarget, Request};
 use larder_rdb::item::Item;
 use larder_rdb::value_dump;
+use larder_redis_client::connection::{fields_of, text_of};
 use larder_resp::args::OwnedArgs;
 use larder_store::value::digest::{StepwiseDigest, of_value};
 use larder_store::value::{Thresholds, ValueRef, rdb};

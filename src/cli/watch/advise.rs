@@ -8,8 +8,8 @@ use std::time::Duration;
 use crate::target::address_flags;
 use crate::watch::fetch;
 use larder_base::text::size;
-use larder_client::endpoint::{Endpoint, ServerTarget};
 use larder_hub::overview::model::{Advice, CurvePoint};
+use larder_redis_client::endpoint::{Endpoint, ServerTarget};
 
 /// The note below suggested rules.
 pub(crate) const RULES_NOTE: &str =

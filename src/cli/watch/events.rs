@@ -10,8 +10,8 @@ use clap::Args;
 use crate::output::{complain, print};
 use crate::watch::ask;
 use larder_base::text::time_of_day;
-use larder_client::endpoint::ServerTarget;
 use larder_hub::events::Event;
+use larder_redis_client::endpoint::ServerTarget;
 
 const POLL_PERIOD: Duration = Duration::from_secs(1);
 /// Ids of printed events that are remembered. An overview has far fewer, but the events of a node

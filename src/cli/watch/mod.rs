@@ -11,9 +11,9 @@ pub(crate) mod report;
 use anyhow::Context;
 
 use crate::target::{require_larder, with_address};
-use larder_client::connection::ServerConnection;
-use larder_client::endpoint::ServerTarget;
 use larder_hub::overview::model::Overview;
+use larder_redis_client::connection::ServerConnection;
+use larder_redis_client::endpoint::ServerTarget;
 
 /// Asks a server for the overview, at any of its client ports. The error is one line for the user.
 pub(crate) fn fetch(target: &ServerTarget) -> anyhow::Result<Overview> {

@@ -10,8 +10,8 @@ use crate::output::Output;
 use crate::table::Table;
 use crate::watch::fetch;
 use larder_base::text::{count, counted, size};
-use larder_client::endpoint::ServerTarget;
 use larder_hub::overview::model::{Check, CompressionEffect, Load, NodeRow, Overview};
+use larder_redis_client::endpoint::ServerTarget;
 
 /// Runs `larder status`. The error is one line for the user.
 pub(crate) fn status(target: &ServerTarget, json: bool) -> anyhow::Result<Output> {

@@ -10,7 +10,7 @@ use tracing::{error, warn};
 use crate::acl::check;
 use crate::acl::rules::{self, AclError};
 use crate::agreed::USERS;
-use larder_cluster::slot_table::{SlotTable, TableVersion};
+use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
 use larder_config::Config;
 use larder_config::choices::InitialChannels;
 use larder_config::file;

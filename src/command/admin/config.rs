@@ -15,7 +15,7 @@ use crate::core::spec::{CommandGroup, Spec};
 use crate::data::elements::checked_pattern;
 use crate::dispatch::locks;
 use crate::dispatch::redact;
-use larder_cluster::slot_table::settings::AgreedSettings;
+use larder_cluster_rules::slot_table::settings::AgreedSettings;
 use larder_config::param::{self, Param};
 use larder_config::store::{CommandSettings, ConfigError};
 use larder_hub::Hub;

@@ -15,7 +15,7 @@ use larder_base::file::{self, FILE_MODE};
 use larder_cache_policy::prefix_rules::definition::{
     self, RuleDefinitions, RuleOptions, RuleScope,
 };
-use larder_cluster::slot_table::{SlotTable, TableVersion};
+use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
 use larder_config::Config;
 use larder_hub::Hub;
 use larder_hub::cache::rules::CommandRules;

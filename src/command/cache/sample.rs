@@ -1,5 +1,5 @@
-//! Samples the keys of requests, for HOTKEYS, PREFIX STATS and the [curve](larder_store::hit_ratio_curve) of
-//! hit ratios.
+//! Samples the keys of requests, for HOTKEYS, PREFIX STATS and the
+//! [curve](larder_store::hit_ratio_curve) of hit ratios.
 
 use std::cell::Cell;
 

@@ -20,10 +20,10 @@ use bytes::Bytes;
 
 use super::{await_lease, is_leased, my_id, require_lease};
 use crate::core::context::Cx;
-use larder_cluster::id::NodeId;
-use larder_cluster::routing::{CACHED_REPLY_KINDS, RoutingView};
-use larder_cluster::slot_placement::NO_OWNER;
-use larder_cluster::slot_table::{ClientNetwork, Member, SlotTable};
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::routing::{CACHED_REPLY_KINDS, RoutingView};
+use larder_cluster_rules::slot_placement::NO_OWNER;
+use larder_cluster_rules::slot_table::{ClientNetwork, Member, SlotTable};
 use larder_hub::Hub;
 use larder_resp::args::Args;
 use larder_resp::error::Error;

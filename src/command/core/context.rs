@@ -17,7 +17,7 @@ use crate::dispatch::prefetch::Lookahead;
 use larder_base::clock::{Clock, MonoTime, UnixTime};
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
-use larder_cluster::routing::ViewReader;
+use larder_cluster_rules::routing::ViewReader;
 use larder_config::Config;
 use larder_config::store::ConfigReader;
 use larder_hub::Hub;

@@ -16,7 +16,7 @@
 
 use crate::core::context::Cx;
 use larder_base::slot::ALL_SLOTS_COUNT;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster_rules::slot_set::SlotSet;
 
 /// The slots on which a command works for a gateway.
 #[derive(Debug)]

@@ -174,7 +174,7 @@ mod tests {
     use super::{PRUNED_WRITES_MIN, ReplicatedWrites};
     use larder_base::clock::UnixTime;
     use larder_base::slot::Slot;
-    use larder_cluster::id::NodeId;
+    use larder_cluster_rules::id::NodeId;
     use larder_hub::clients::{Client, signal};
     use larder_hub::replication::{DEDUPLICATED_WRITES_MIN, Replication, WritePosition};
     use larder_store::key::ShardMap;

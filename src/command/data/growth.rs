@@ -1,5 +1,6 @@
-//! Asks the ledger whether it has [room](larder_cache_policy::memory_budget::Budget::room_for_write) for a write,
-//! and adds up the writes of a transaction or script.
+//! Asks the ledger whether it has
+//! [room](larder_cache_policy::memory_budget::Budget::room_for_write) for a write, and adds up the
+//! writes of a transaction or script.
 //!
 //! A handler calls [`check`] or [`make_room`] before it changes anything, if its result may be
 //! larger than its request. In transactions and scripts, each command is also checked by its

@@ -24,7 +24,7 @@ use crate::data::elements::checked_pattern;
 use larder_base::glob;
 use larder_base::num::parse_i64;
 use larder_base::wait::RetryReason;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster_rules::slot_set::SlotSet;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;

@@ -39,7 +39,7 @@ use crate::data::listing;
 use larder_base::glob;
 use larder_base::limits::{SHARDS_MAX, YIELD_AFTER_NS};
 use larder_base::slot::{SLOT_COUNT, Slot};
-use larder_cluster::routing::RoutingView;
+use larder_cluster_rules::routing::RoutingView;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;

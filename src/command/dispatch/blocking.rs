@@ -1,8 +1,8 @@
 //! Blocked clients: runs their commands again when a key changes.
 //!
-//! [`wait`](crate::dispatch::block_client) describes how a client blocks. The worker that changes one of
-//! its keys runs the [`ParkedCommand`] again. It does so before it sends its own reply, so the
-//! order equals Redis's: keys by time of change, then clients by time of arrival.
+//! [`wait`](crate::dispatch::block_client) describes how a client blocks. The worker that changes
+//! one of its keys runs the [`ParkedCommand`] again. It does so before it sends its own reply, so
+//! the order equals Redis's: keys by time of change, then clients by time of arrival.
 
 use crate::acl;
 use crate::acl::check::AclRequest;

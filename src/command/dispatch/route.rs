@@ -6,7 +6,7 @@
 //!
 //! The check runs twice. The first one rejects most requests before any lock is taken. The second
 //! one runs under the locks, because a slot may have moved in between (see
-//! [`SlotRouter`](larder_cluster::routing::SlotRouter)). Outside a cluster neither runs.
+//! [`SlotRouter`](larder_cluster_rules::routing::SlotRouter)). Outside a cluster neither runs.
 
 use crate::core::context::{WorkerLocal, WorkerState};
 use crate::core::gateway_link::Refusal;
@@ -19,7 +19,7 @@ use crate::core::spec::{CommandGroup, Spec};
 use larder_base::limits::MIGRATION_PAUSE_MAX;
 use larder_base::slot::{Slot, slot_of};
 use larder_base::wait::Wait;
-use larder_cluster::routing::SlotLocation;
+use larder_cluster_rules::routing::SlotLocation;
 use larder_hub::Hub;
 use larder_hub::cluster::counters::increment;
 use larder_hub::cluster::stalls::LeaseState;
@@ -284,7 +284,7 @@ fn not_served_reason(
 }
 
 /// Returns whether a command changes all keys of the node. Such a command waits while [slots change
-/// owners](larder_cluster::routing::SlotRouter::is_ownership_changing).
+/// owners](larder_cluster_rules::routing::SlotRouter::is_ownership_changing).
 #[inline]
 pub(crate) fn changes_all_keys(command: &Command) -> bool {
     let spec = command.spec;

@@ -12,7 +12,7 @@ use crate::core::session::{RunMode, Session};
 use crate::core::spec::flags::{ADMIN, READONLY, SKIP_MONITOR, WRITE};
 use crate::core::spec::handling::MultiRule;
 use crate::data::growth;
-use crate::dispatch::{audit, invalidation, locks, route, block_client};
+use crate::dispatch::{audit, block_client, invalidation, locks, route};
 use larder_base::slot::Slot;
 use larder_base::wait::RetryReason;
 use larder_base::wait::WakeEvent;

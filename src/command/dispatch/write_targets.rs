@@ -14,7 +14,7 @@ use crate::transaction;
 use larder_base::limits::REQUEST_MAX_BYTES;
 use larder_base::num::parse_i64;
 use larder_base::slot::Slot;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster_rules::slot_set::SlotSet;
 use larder_hub::Hub;
 use larder_resp::args::Args;
 use larder_resp::request::{RequestLimits, Scan, Scanner};

@@ -25,7 +25,7 @@ use crate::scripting::caught_errors::CaughtErrors;
 use crate::scripting::run_control::{self, ScriptRun};
 use larder_base::slot::Slot;
 use larder_base::wait::Wait;
-use larder_cluster::routing::SlotLocation;
+use larder_cluster_rules::routing::SlotLocation;
 use larder_hub::cluster::counters::increment;
 use larder_resp::args::Args;
 use larder_resp::error::Error;

@@ -41,7 +41,7 @@ use crate::dispatch::{locks, run};
 use larder_base::clock::{MonoTime, RunTime};
 use larder_base::slot::Slot;
 use larder_base::wait::Wait;
-use larder_cluster::routing::SlotRouter;
+use larder_cluster_rules::routing::SlotRouter;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder_hub::scripting::running::{RunningScript, ScriptKind};
 use larder_hub::scripting::script_lock::ScriptLockGuard;

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use crate::link::socket::LinkSocket;
-use larder_cluster::slot_table::Member;
+use larder_cluster_rules::slot_table::Member;
 use larder_command::core::gateway_link::LinkMessage;
 use larder_command::core::session::Session;
 use larder_hub::Hub;

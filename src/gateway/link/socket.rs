@@ -11,9 +11,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use crate::limits::GATEWAY_READ_BYTES;
 use larder_base::limits::PEER_READ_BYTES;
-use larder_cluster::id::NodeProcess;
+use larder_cluster_rules::id::NodeProcess;
 use larder_hub::cluster::links::{Link, LinkCipher};
-use larder_net::transport::Transport;
+use larder_socket::transport::Transport;
 
 /// An encrypted link to or from another node. Written bytes need a flush. Only reads notice a new
 /// cluster secret.

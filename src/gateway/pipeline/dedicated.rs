@@ -13,7 +13,7 @@ use crate::remote_blocking::{DedicatedUpstream, RemoteBlock};
 use crate::script_sync::sync_needed;
 use crate::upstream::UpstreamKey;
 use larder_base::slot::Slot;
-use larder_cluster::gateway_request_order::{Ending, LinkId, PartId, Scope};
+use larder_cluster_rules::gateway_request_order::{Ending, LinkId, PartId, Scope};
 use larder_command::cluster::gateway::PartTarget;
 use larder_command::core::session::ReplyMode;
 use larder_command::transaction;

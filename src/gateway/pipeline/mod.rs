@@ -2,8 +2,8 @@
 //! behind them.
 //!
 //! It decides nothing about their order. It tells the session's
-//! [`Order`](larder_cluster::gateway_request_order::Order) what happens, and does what that says, with the
-//! bytes, links and timers that it has. `src/gateway/README.md` has the rules.
+//! [`Order`](larder_cluster_rules::gateway_request_order::Order) what happens, and does what that
+//! says, with the bytes, links and timers that it has. `src/gateway/README.md` has the rules.
 //!
 //! Bounds: `GATEWAY_PENDING_MAX` pending requests, and `gateway-hold-timeout` for retries. The
 //! buffered and expected replies are at most `client-output-high-watermark`, except for the first
@@ -47,8 +47,8 @@ use crate::transfer;
 use crate::upstream::Upstream;
 use larder_base::limits::BACKPRESSURE_MAX_BYTES;
 use larder_base::slot::Slot;
-use larder_cluster::gateway_request_order::{LinkId, PartId, Scope};
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster_rules::gateway_request_order::{LinkId, PartId, Scope};
+use larder_cluster_rules::slot_set::SlotSet;
 use larder_command::cluster::gateway::PartTarget;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::{ReplyMode, Session};

@@ -7,7 +7,7 @@ use crate::context::GatewayContext;
 use crate::pending::{PendingRequest, RequestKind, RequestPart};
 use crate::plan::{SplitTransaction, has_part_run};
 use larder_base::wait::WakeEvent;
-use larder_cluster::gateway_request_order::Scope;
+use larder_cluster_rules::gateway_request_order::Scope;
 use larder_command::transaction;
 use larder_hub::cluster::counters::increment;
 use larder_hub::cluster::stalls::LeaseState;

@@ -17,9 +17,9 @@ use super::{PlannedPart, part};
 use larder_base::clock::{RunTime, UnixTime};
 use larder_base::limits::MIGRATION_PAUSE_MAX;
 use larder_base::rng::Rng;
-use larder_cluster::id::NodeId;
-use larder_cluster::routing::RoutingView;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::routing::RoutingView;
+use larder_cluster_rules::slot_set::SlotSet;
 
 use larder_command::cluster::gateway::{Hold, PartTarget};
 use larder_command::core::cover::{format_ranges, parse_ranges};
@@ -197,7 +197,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use larder_cluster::slot_table::examples::{member, table_of};
+    use larder_cluster_rules::slot_table::examples::{member, table_of};
     use larder_resp::reply::Proto;
 
     /// The view of a table in which one node owns all slots.

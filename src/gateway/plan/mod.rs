@@ -33,10 +33,10 @@ pub(crate) use self::transfer::{KeyTransfer, SourceValue, TIME_REQUEST, read_tim
 use crate::link::append_request;
 use crate::pending::RequestKind;
 use larder_base::slot::{Slot, slot_of};
-use larder_cluster::gateway_request_order::Scope;
-use larder_cluster::id::NodeId;
-use larder_cluster::routing::RoutingView;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster_rules::gateway_request_order::Scope;
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::routing::RoutingView;
+use larder_cluster_rules::slot_set::SlotSet;
 use larder_command::cluster::gateway::{PartTarget, SplitArgs, may_have_effects};
 use larder_command::core::context::WorkerState;
 use larder_command::core::gateway_link::LinkMessage;

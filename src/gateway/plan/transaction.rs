@@ -18,7 +18,7 @@ use super::merge::{MergeRule, take_element};
 use super::{PlannedPart, split};
 use larder_base::rng::Rng;
 use larder_base::slot::{Slot, slot_of};
-use larder_cluster::routing::RoutingView;
+use larder_cluster_rules::routing::RoutingView;
 use larder_command::cluster::gateway::PartTarget;
 
 use larder_command::core::key_positions;

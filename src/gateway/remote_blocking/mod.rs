@@ -24,7 +24,7 @@ use crate::plan::{CLIENT_ID_REQUEST, RemoteBlockingCommand, read_integer, unbloc
 use crate::pool::UpstreamPool;
 use crate::upstream::{Purpose, Upstream, UpstreamKey};
 use larder_base::clock::UnixTime;
-use larder_cluster::gateway_request_order::{LinkId, Order, PartId};
+use larder_cluster_rules::gateway_request_order::{LinkId, Order, PartId};
 use larder_command::acl;
 use larder_command::acl::check::AclRequest;
 use larder_command::core::gateway_link::{LinkMessage, RESERVED};

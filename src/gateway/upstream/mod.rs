@@ -50,14 +50,14 @@ use crate::link::socket::LinkSocket;
 use crate::link::{Caller, encode_message, encode_request, unexpected};
 use larder_base::clock::MonoTime;
 use larder_base::limits::{SHARED_REPLY_MIN, WRITE_SLICES, YIELD_AFTER_READS};
-use larder_cluster::gateway_request_order::LinkId;
-use larder_cluster::id::NodeProcess;
-use larder_cluster::slot_table::Member;
+use larder_cluster_rules::gateway_request_order::LinkId;
+use larder_cluster_rules::id::NodeProcess;
+use larder_cluster_rules::slot_table::Member;
 use larder_command::core::gateway_link::{LinkClient, LinkMessage, Refusal};
 use larder_hub::Hub;
 use larder_hub::cluster::fencing::Fence;
 use larder_hub::scripting::script_cache::ScriptDigest;
-use larder_net::yield_task::yield_task;
+use larder_socket::yield_task::yield_task;
 
 use larder_resp::output::Output;
 use larder_resp::reply::Proto;

@@ -24,7 +24,7 @@ use crate::clients::{Client, signal};
 use crate::pubsub::keyspace_events::{EventClass, KeyspaceEvent};
 use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster_rules::slot_set::SlotSet;
 use larder_store::index::purge::{PurgeCursor, PurgeTarget, PurgeVisitor};
 use larder_store::keyspace::BACKGROUND_LOCK_WAIT;
 use larder_store::local_slot::LocalSlot;

@@ -14,7 +14,7 @@ use larder_cache_policy::prefix_rules::counts::RuleCounts;
 use larder_cache_policy::prefix_rules::definition::{RuleDefinitions, RuleScope};
 use larder_cache_policy::prefix_rules::lookup::{Rule, RuleSet};
 use larder_cache_policy::prefix_rules::stats::RuleStats;
-use larder_cluster::slot_table::TableVersion;
+use larder_cluster_rules::slot_table::TableVersion;
 use larder_store::keyspace::Keyspace;
 
 /// The rules that PREFIX SET has defined.

@@ -30,7 +30,7 @@ use crate::clients::{Client, signal};
 use larder_base::lock::Mutex;
 use larder_base::slot::Slot;
 use larder_base::wait::WakeEvent;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster_rules::slot_set::SlotSet;
 
 /// A worker's turn or a waiting write is overdue after this time. Clients have longer timeouts.
 pub const OVERDUE_AFTER: Duration = Duration::from_millis(50);

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use crate::Hub;
 use larder_base::lock::Mutex;
-use larder_cluster::id::NodeProcess;
+use larder_cluster_rules::id::NodeProcess;
 
 /// Tells a connection that it must end at once.
 #[derive(Clone, Debug, Default)]

@@ -1,4 +1,5 @@
-//! The inputs of the [forecast](larder_cluster::removal_forecast), as this process knows them.
+//! The inputs of the [forecast](larder_cluster_rules::removal_forecast), as this process knows
+//! them.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -8,9 +9,9 @@ use rustix::fs::statvfs;
 use crate::Hub;
 use crate::cluster::{NodeStatus, node_memory};
 use crate::mailboxes::persistence::Ending;
-use larder_cluster::id::NodeId;
-use larder_cluster::removal_forecast::{KeyCount, Obstacle, Situation, Step};
-use larder_cluster::slot_table::{MembershipState, SlotTable};
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::removal_forecast::{KeyCount, Obstacle, Situation, Step};
+use larder_cluster_rules::slot_table::{MembershipState, SlotTable};
 use larder_config::redis::Dialect;
 
 impl NodeStatus {

@@ -12,8 +12,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use larder_base::limits::HANDOFF_MAX;
 use larder_base::lock::Mutex;
-use larder_cluster::id::NodeProcess;
-use larder_net::transport::Transport;
+use larder_cluster_rules::id::NodeProcess;
+use larder_socket::transport::Transport;
 
 /// Encryption of one link. Any error ends the link.
 pub trait LinkCipher: Send {

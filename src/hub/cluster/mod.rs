@@ -1,8 +1,8 @@
 //! The cluster as commands and metrics see it: slot routing, node status, counters, and requests of
 //! operators.
 //!
-//! The tasks in the crate `peer` publish the status and execute the requests. Without cluster
-//! support all of it is empty.
+//! The tasks in the crate `cluster-node` publish the status and execute the requests. Without
+//! cluster support all of it is empty.
 //!
 //! - `counters`: the counters of the cluster and of the gateway
 //! - `forecast`: the inputs of the forecast for a drain or a stop
@@ -39,13 +39,13 @@ use crate::stats::histogram::{Distribution, Histogram};
 use larder_base::clock::UnixTime;
 use larder_base::lock::{Mutex, RwLock};
 use larder_base::slot::Slot;
-use larder_cluster::health::TimeoutAdvice;
-use larder_cluster::id::{ClusterId, NodeId};
-use larder_cluster::removal_forecast::{Awaited, CopyProgress, NodeMemory, NodeSize};
-use larder_cluster::routing::{RoutingView, SlotRouter};
-use larder_cluster::slot_set::SlotSet;
-use larder_cluster::slot_table::settings::SettingChanges;
-use larder_cluster::slot_table::{ChangeError, MembershipState};
+use larder_cluster_rules::health::TimeoutAdvice;
+use larder_cluster_rules::id::{ClusterId, NodeId};
+use larder_cluster_rules::removal_forecast::{Awaited, CopyProgress, NodeMemory, NodeSize};
+use larder_cluster_rules::routing::{RoutingView, SlotRouter};
+use larder_cluster_rules::slot_set::SlotSet;
+use larder_cluster_rules::slot_table::settings::SettingChanges;
+use larder_cluster_rules::slot_table::{ChangeError, MembershipState};
 use larder_store::keyspace::Keyspace;
 
 /// Queued administrative requests to the cluster.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use larder_base::clock::RunTime;
 use larder_base::lock::Mutex;
-use larder_cluster::id::NodeId;
+use larder_cluster_rules::id::NodeId;
 
 /// An outage counts as ended when no request has failed for this long.
 const QUIET: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use crate::Hub;
 use crate::clients::{Client, flag};
 use crate::pubsub::PubSub;
 use larder_base::lock::Mutex;
-use larder_cluster::slot_table::{Member, SlotTable};
+use larder_cluster_rules::slot_table::{Member, SlotTable};
 
 const SWITCH_CHANNEL: &[u8] = b"+switch-master";
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use larder_cluster::slot_table::SlotTable;
-use larder_cluster::slot_table::settings::SettingChanges;
+use larder_cluster_rules::slot_table::SlotTable;
+use larder_cluster_rules::slot_table::settings::SettingChanges;
 
 use crate::Hub;
 use crate::cluster::{AdminOutcome, AdminRequest, ClusterHandle};
@@ -59,8 +59,8 @@ impl ClusterHandle {
     }
 }
 
-/// Puts the settings of a slot table into effect. The crate `peer` receives the tables, but only
-/// `command` knows what the settings mean, and neither crate depends on the other.
+/// Puts the settings of a slot table into effect. The crate `cluster-node` receives the tables, but
+/// only `command` knows what the settings mean, and neither crate depends on the other.
 pub trait SettingsInstaller: Sync {
     /// Takes over the settings of a new slot table. Runs on the control thread, so it must not take
     /// long.

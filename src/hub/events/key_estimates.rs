@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use larder_base::slot::{ALL_SLOTS_COUNT, Slot};
 use larder_base::text::counted;
-use larder_cluster::id::NodeId;
-use larder_cluster::removal_forecast::KeyCount;
-use larder_cluster::slot_set::SlotSet;
-use larder_cluster::slot_table::SlotTable;
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::removal_forecast::KeyCount;
+use larder_cluster_rules::slot_set::SlotSet;
+use larder_cluster_rules::slot_table::SlotTable;
 
 /// Consecutive slots with the same estimate.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

@@ -12,8 +12,8 @@ use crate::events::event::{Event, EventKind};
 use crate::events::key_estimates::KeyRun;
 use larder_base::clock::{UnixTime, millis};
 use larder_base::text::{counted, duration};
-use larder_cluster::slot_set::SlotSet;
-use larder_cluster::slot_table::SlotTable;
+use larder_cluster_rules::slot_set::SlotSet;
+use larder_cluster_rules::slot_table::SlotTable;
 
 /// Time for which a loss of keys is shown to operators.
 const LOSS_SHOWN: Duration = Duration::from_secs(24 * 3600);
@@ -95,8 +95,8 @@ pub fn describe_recent(events: &[Event], now: UnixTime) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::LossWatch;
-    use larder_cluster::slot_table::SlotTable;
-    use larder_cluster::slot_table::examples::{fail, lose, member, new_cluster, replicated};
+    use larder_cluster_rules::slot_table::SlotTable;
+    use larder_cluster_rules::slot_table::examples::{fail, lose, member, new_cluster, replicated};
 
     #[test]
     fn only_used_slots_without_a_copy_are_lost() {

@@ -6,8 +6,8 @@
 use crate::events::event::{Event, EventKind};
 use larder_base::clock::{UnixTime, millis};
 use larder_base::text::{counted, duration};
-use larder_cluster::removal_forecast::SlotCounts;
-use larder_cluster::slot_table::{Absence, Member, MembershipState, SlotTable};
+use larder_cluster_rules::removal_forecast::SlotCounts;
+use larder_cluster_rules::slot_table::{Absence, Member, MembershipState, SlotTable};
 
 /// The events between two tables.
 pub fn changes(before: &SlotTable, after: &SlotTable, now: UnixTime) -> Vec<Event> {
@@ -183,10 +183,10 @@ mod tests {
 
     use super::changes;
     use larder_base::clock::UnixTime;
-    use larder_cluster::slot_table::examples::{
+    use larder_cluster_rules::slot_table::examples::{
         absent, commit, member, new_cluster, new_state, replicated, resumed, run_primaries,
     };
-    use larder_cluster::slot_table::{Member, MembershipState, SlotTable, TableChange};
+    use larder_cluster_rules::slot_table::{Member, MembershipState, SlotTable, TableChange};
 
     /// Applies a change 3 s after the begin of all absences. Returns the texts, with `!` before a
     /// warning.

@@ -3,9 +3,9 @@
 
 use crate::events::event::{Event, EventKind};
 use larder_base::clock::UnixTime;
-use larder_cluster::health::sickness;
-use larder_cluster::slot_table::paths::BrokenPath;
-use larder_cluster::slot_table::{Member, SlotTable};
+use larder_cluster_rules::health::sickness;
+use larder_cluster_rules::slot_table::paths::BrokenPath;
+use larder_cluster_rules::slot_table::{Member, SlotTable};
 
 /// The events between two tables.
 pub fn changes(before: &SlotTable, after: &SlotTable, now: UnixTime) -> Vec<Event> {

@@ -6,9 +6,9 @@ use crate::events::event::{Event, EventKind};
 use crate::events::key_estimates::KeyEstimates;
 use larder_base::clock::{UnixTime, millis};
 use larder_base::text::duration;
-use larder_cluster::id::NodeId;
-use larder_cluster::slot_set::SlotSet;
-use larder_cluster::slot_table::SlotTable;
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::slot_set::SlotSet;
+use larder_cluster_rules::slot_table::SlotTable;
 
 /// A rebalance in progress.
 struct Rebalance {
@@ -127,11 +127,11 @@ mod tests {
 
     use super::{KeyEstimates, SlotWatch};
     use larder_base::clock::UnixTime;
-    use larder_cluster::removal_forecast::KeyCount;
-    use larder_cluster::slot_table::examples::{
+    use larder_cluster_rules::removal_forecast::KeyCount;
+    use larder_cluster_rules::slot_table::examples::{
         commit, fail, member, migrate, new_cluster, settle,
     };
-    use larder_cluster::slot_table::{SlotTable, TableChange};
+    use larder_cluster_rules::slot_table::{SlotTable, TableChange};
 
     #[test]
     fn slots_that_stay_or_come_back_have_not_moved() {

@@ -13,10 +13,10 @@ use std::collections::BTreeMap;
 
 use crate::Hub;
 use larder_cache_policy::memory_budget::{Holding, LEAST_GRANT_DIVISOR, Situation};
-use larder_cluster::id::NodeId;
-use larder_cluster::routing::RoutingView;
-use larder_cluster::slot_set::SlotSet;
-use larder_cluster::slot_table::{SlotTable, TableVersion};
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::routing::RoutingView;
+use larder_cluster_rules::slot_set::SlotSet;
+use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
 use larder_store::keyspace::BACKGROUND_LOCK_WAIT;
 
 /// The result of the last division. Sizes are in bytes.

@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::events::Event;
-use larder_cluster::health::HealthStatus;
+use larder_cluster_rules::health::HealthStatus;
 
 /// Everything that a viewer shows.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -10,8 +10,8 @@ use crate::overview::keys::KeyUsage;
 use crate::overview::model::{
     BusyClient, CompressionEffect, Condition, Load, Series, SlowCommand, WaitRow,
 };
-use larder_cluster::health::Health;
-use larder_cluster::id::NodeId;
+use larder_cluster_rules::health::Health;
+use larder_cluster_rules::id::NodeId;
 
 /// See the module. All its lists are bounded, to about 100 KB in all.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

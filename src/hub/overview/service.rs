@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! viewer ── overview ──┬── own_report                                       made by monitor/overview
-//!                      └── other_reports ── own_report of each other node   fetched by peer/reports.rs
+//!                      └── other_reports ── own_report of each other node   fetched in `cluster-node`
 //! ```
 
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::overview::model::Overview;
 use crate::overview::on_demand::OnDemand;
 use crate::overview::report::Report;
 use larder_base::clock::MonoTime;
-use larder_cluster::health::Health;
-use larder_cluster::slot_table::TableVersion;
+use larder_cluster_rules::health::Health;
+use larder_cluster_rules::slot_table::TableVersion;
 
 /// A node that has not answered after this time is shown as unreachable.
 pub const REPORT_TIMEOUT: Duration = Duration::from_millis(800);

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::clients::{Client, Clients, flag};
 use crate::security::user::{Credential, DEFAULT_USER, User};
 use larder_base::lock::{Mutex, RwLock};
-use larder_cluster::slot_table::TableVersion;
+use larder_cluster_rules::slot_table::TableVersion;
 
 /// Users by name.
 pub type UserMap = BTreeMap<String, Arc<User>>;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use crate::Hub;
 use larder_base::limits::DATABASES_MAX;
-use larder_cluster::id::NodeProcess;
+use larder_cluster_rules::id::NodeProcess;
 use larder_config::container;
 use larder_store::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use larder_store::memory::stats::RemovalStats;
@@ -164,7 +164,7 @@ impl OtherNodes {
 #[cfg(test)]
 mod tests {
     use super::{Announcement, NodeTotals, OtherNodes};
-    use larder_cluster::id::{NodeId, NodeProcess};
+    use larder_cluster_rules::id::{NodeId, NodeProcess};
 
     /// Updates with each process's incarnation, own count and total. Returns the count of all.
     fn update(others: &mut OtherNodes, own: u64, processes: &[[u64; 3]]) -> u64 {

@@ -16,7 +16,7 @@ use crate::exporter::series::{
 use crate::readiness::readiness;
 use larder_base::clock::millis;
 use larder_base::os::{OS, OperatingSystem};
-use larder_cluster::health::HealthStatus;
+use larder_cluster_rules::health::HealthStatus;
 use larder_command::cluster::{owned_slot_count, reachable_member_count};
 use larder_hub::pubsub::SubscriptionKind;
 use larder_hub::scripting::Scripting;

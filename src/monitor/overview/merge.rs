@@ -10,10 +10,10 @@ use crate::overview::history::{self, HOUR, RECENT};
 use crate::overview::nodes::{ClusterSources, Layout, member_row, reported_row};
 use crate::overview::{gain, waits};
 use larder_base::sort::ColdSort;
-use larder_cluster::health::Health;
-use larder_cluster::id::NodeId;
-use larder_cluster::removal_forecast::{Obstacle, Situation};
-use larder_cluster::slot_table::SlotTable;
+use larder_cluster_rules::health::Health;
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::removal_forecast::{Obstacle, Situation};
+use larder_cluster_rules::slot_table::SlotTable;
 use larder_hub::events;
 use larder_hub::overview::keys::{ROWS_MAX, main_prefixes};
 use larder_hub::overview::model::{

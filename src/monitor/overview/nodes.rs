@@ -3,8 +3,8 @@
 
 use larder_base::slot::SLOT_COUNT;
 use larder_base::text::{counted, duration};
-use larder_cluster::id::NodeId;
-use larder_cluster::slot_table::{Member, MembershipState, SlotRange, SlotTable};
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::slot_table::{Member, MembershipState, SlotRange, SlotTable};
 use larder_hub::overview::model::{Condition, DatabaseRow, NodeRow, SlotRun};
 use larder_hub::overview::report::Report;
 

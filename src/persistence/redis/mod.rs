@@ -1,5 +1,5 @@
 //! Redis's replication protocol (PSYNC), in both directions. The nodes of a cluster do not use it:
-//! see `peer/replication`.
+//! see `cluster-node/replication`.
 //!
 //! ```text
 //! follow/      copies the keys of a Redis and follows its changes, for `larder import` and REPLICAOF

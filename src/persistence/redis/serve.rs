@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use crate::save::{Recipient, SaveOptions, write_snapshot};
 use larder_base::rng::Rng;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster_rules::slot_set::SlotSet;
 use larder_hub::Hub;
 use larder_hub::clients::OutputBufferLimit;
 use larder_hub::mailboxes::persistence::{SavePace, SnapshotReceiver};

@@ -1,8 +1,8 @@
 //! Reply writer of a connection, for RESP2 and RESP3.
 //!
 //! Small replies are copied into one reusable buffer, without an allocation in the steady state.
-//! Values of at least [`SHARED_REPLY_MIN`](larder_base::limits::SHARED_REPLY_MIN) bytes are shared instead of
-//! copied. Pending output is read as slices for a vectored write, and removed by
+//! Values of at least [`SHARED_REPLY_MIN`](larder_base::limits::SHARED_REPLY_MIN) bytes are shared
+//! instead of copied. Pending output is read as slices for a vectored write, and removed by
 //! [`Reply::advance`].
 //!
 //! The writer does not count elements: after `array(3)`, the caller must write three replies. The

@@ -180,7 +180,7 @@ mod tests {
     use crate::limits::HELD_BATCHES_MAX;
     use larder_base::clock::UnixTime;
     use larder_base::slot::Slot;
-    use larder_cluster::id::NodeId;
+    use larder_cluster_rules::id::NodeId;
     use larder_command::core::replicated_writes::ReplicatedWrites;
     use larder_hub::clients::{Client, signal};
     use larder_hub::replication::{Replication, WritePosition};

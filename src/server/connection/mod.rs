@@ -55,7 +55,7 @@ use crate::limits::{YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES};
 use crate::net::listener::ListenerKind;
 use crate::net::socket::ClientSocket;
 use larder_base::limits::{READ_BYTES, WRITE_SLICES, YIELD_AFTER_READS};
-use larder_cluster::slot_table::ClientNetwork;
+use larder_cluster_rules::slot_table::ClientNetwork;
 use larder_command::acl::login;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::gateway_session::GatewaySession;
@@ -66,8 +66,8 @@ use larder_hub::clients::{flag, signal};
 use larder_hub::cluster::fencing::Fence;
 use larder_hub::events::action::Cause;
 use larder_hub::security::audit::AuditEvent;
-use larder_net::yield_task::yield_task;
 use larder_resp::reply::{Proto, Reply};
+use larder_socket::yield_task::yield_task;
 
 use crate::connection::backpressure::Backpressure;
 use crate::connection::batching::BatchedInput;

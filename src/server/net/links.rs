@@ -12,7 +12,7 @@ use crate::net::socket::AcceptedSocket;
 use larder_gateway::LinkSocket;
 use larder_hub::clients::{NewClient, flag, signal};
 use larder_hub::cluster::links::Link;
-use larder_net::transport::Transport;
+use larder_socket::transport::Transport;
 
 /// Name and user of a link in CLIENT LIST. Redis shows the same user for the link from its primary.
 const LINK_NAME: &str = "larder-gateway";

@@ -14,7 +14,7 @@ use tokio::net::{TcpStream, UnixStream};
 use crate::limits::CLOSE_DISCARD_MAX;
 use crate::net::tls::{TlsSocket, tolerate_abrupt_end};
 use larder_gateway::LinkSocket;
-use larder_net::transport::AsyncSocket;
+use larder_socket::transport::AsyncSocket;
 
 /// Accepted socket on its way to a worker; non-blocking.
 pub enum AcceptedSocket {

@@ -21,7 +21,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
 use larder_base::clock::thread_cpu_ns;
-use larder_net::transport::Transport;
+use larder_socket::transport::Transport;
 
 /// Work on handshakes after which they pause. Timers are no finer than this.
 const HANDSHAKE_BURST_NS: u64 = 1_000_000;

@@ -5,7 +5,8 @@
 //! key that returns while it has a ghost joins the main queue at once. There, each access buys
 //! another turn, up to three.
 //!
-//! The simulations of [`curve`](crate::hit_ratio_curve) have other queues, and make the same decisions.
+//! The simulations of [`curve`](crate::hit_ratio_curve) have other queues, and make the same
+//! decisions.
 
 use super::ghost::GhostQueue;
 use crate::entry::Queue;

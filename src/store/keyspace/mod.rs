@@ -452,8 +452,8 @@ impl Keyspace {
             .max(self.counted_bytes())
     }
 
-    /// Tells the [simulations](crate::hit_ratio_curve) the present limit, policy and reads. Call it a few
-    /// times per second.
+    /// Tells the [simulations](crate::hit_ratio_curve) the present limit, policy and reads. Call it
+    /// a few times per second.
     pub fn tick_curve(&self, reads: ReadTotals, now_ms: u64) {
         let budget = self.ledger.budget();
         let usable_bytes = if self.all_databases_bytes().cast_signed() > budget.share() {

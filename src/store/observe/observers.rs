@@ -1,8 +1,8 @@
 //! Observers of one database: WATCH, blocked clients, keyspace events, client-side caching, slot
 //! migration, replication, snapshots and fill leases.
 //!
-//! Migrations record dirty keys ([`crate::replication::dirty_keys`]), and slots that are arriving stay
-//! hidden until this node owns them. All of this hangs on one pointer, the
+//! Migrations record dirty keys ([`crate::replication::dirty_keys`]), and slots that are arriving
+//! stay hidden until this node owns them. All of this hangs on one pointer, the
 //! [`super::registry::ObserverRegistry`]. It is null if there are no observers, so a change then
 //! costs a single test.
 //!

@@ -5,9 +5,9 @@
 //! segment    frames, or one long entry
 //! frame      slot within the shard (2 bytes) · length (4 bytes) · a record
 //! ```
-//! Numbers are little-endian. The records are those of [`crate::replication::record`]. A long entry is
-//! split into records only when a [`ChangesetReader`] reaches it, so a long string is never copied
-//! as a whole.
+//! Numbers are little-endian. The records are those of [`crate::replication::record`]. A long entry
+//! is split into records only when a [`ChangesetReader`] reaches it, so a long string is never
+//! copied as a whole.
 //!
 //! A changeset has compressed values as their stored bytes. For a replica with another dictionary,
 //! the reader expands them.

@@ -1,5 +1,5 @@
-//! Applies the records of a first copy or a stream ([`crate::replication::record`]) to slots that stay
-//! hidden until this node owns them. Later records win.
+//! Applies the records of a first copy or a stream ([`crate::replication::record`]) to slots that
+//! stay hidden until this node owns them. Later records win.
 //!
 //! Records are applied in the source's order, and never change a slot outside the incoming ones,
 //! whatever they contain. Eviction runs before the shard is locked, as for a client's write. One

@@ -14,7 +14,7 @@
 //! log          the changes of one database in one shard, in order
 //! changes      from the changes of a database to the records of its log
 //! changeset    a numbered part of the log, sealed between two commands
-//! shard_log    a shard's interface to its log, for commands and for the crate `peer`
+//! shard_log    a shard's interface to its log, for commands and for the crate `cluster-node`
 //! digest       digests of entries, by which a primary and a replica compare their copies
 //!
 //! journal       the keys that have changed in each slot since its recent checkpoints

@@ -1,4 +1,4 @@
-//! A shard's interface to its replication log, for commands and for the crate `peer`.
+//! A shard's interface to its replication log, for commands and for the crate `cluster-node`.
 //!
 //! A changeset ends between two commands, because it is sealed under the shard's lock. All keys of
 //! a command, transaction or script are in one shard, so replicas never show half of its changes. A

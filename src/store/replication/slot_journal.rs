@@ -1,4 +1,5 @@
-//! The interface of the [journals](super::journal), for the crates `peer` and `persistence`.
+//! The interface of the [journals](super::journal), for the crates `cluster-node` and
+//! `persistence`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

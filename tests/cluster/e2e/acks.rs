@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use larder::base::limits::FLUSHED_IN_PLACE_MAX;
-use larder::client::connection::fields_of;
+use larder::redis_client::connection::fields_of;
 
 use support::client::Client;
 use support::cluster::{Cluster, SHORT_TIMEOUT};

@@ -5,7 +5,7 @@ use larder::base::slot::SpreadDatabase;
 use std::fs;
 use std::net::SocketAddr;
 
-use larder::cluster::slot_set::SlotSet;
+use larder::cluster_rules::slot_set::SlotSet;
 use larder::hub::events::EventKind;
 use larder::hub::events::key_estimates::KeyEstimates;
 use larder::hub::events::losses::LossRecord;

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use larder::cluster::health::HealthStatus;
+use larder::cluster_rules::health::HealthStatus;
 use larder::hub::events::EventKind;
 use larder::hub::overview::model::{Condition, NodeRow, Overview};
 

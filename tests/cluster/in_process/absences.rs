@@ -6,11 +6,11 @@ use std::sync::Arc;
 use larder::base::clock::BootTime;
 use larder::base::slot::{Slot, slot_of};
 use larder::cache_policy::eviction_policy::Policy;
-use larder::cluster::generation::Generation;
-use larder::cluster::id::{ClusterId, NodeProcess};
-use larder::cluster::slot_table::in_sync::ReplicaChange;
-use larder::cluster::slot_table::{Member, SlotTable, TableChange};
-use larder::peer::slots::ownership::SlotOwnership;
+use larder::cluster_node::slots::ownership::SlotOwnership;
+use larder::cluster_rules::generation::Generation;
+use larder::cluster_rules::id::{ClusterId, NodeProcess};
+use larder::cluster_rules::slot_table::in_sync::ReplicaChange;
+use larder::cluster_rules::slot_table::{Member, SlotTable, TableChange};
 use larder::store::keyspace::PendingWork;
 
 use crate::in_process::migration_target::copy_slot;

@@ -1,8 +1,8 @@
 //! The cluster as operators see it: `larder cluster …`, probes and metrics.
 
 use larder::base::clock::UnixTime;
-use larder::cluster::routing::RoutingView;
-use larder::cluster::slot_table::{SlotTable, TableChange};
+use larder::cluster_rules::routing::RoutingView;
+use larder::cluster_rules::slot_table::{SlotTable, TableChange};
 use larder::command::acl::rules;
 use larder::command::acl::sources::NO_CALLER;
 use larder::config::Config;

@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 
 use larder::base::clock::{BootTime, UnixTime};
 use larder::base::slot::slot_of;
-use larder::cluster::id::{ClusterId, NodeProcess};
-use larder::cluster::slot_set::SlotSet;
-use larder::cluster::slot_table::TableChange;
+use larder::cluster_node::slots::client_notices;
+use larder::cluster_node::slots::ownership::SlotOwnership;
+use larder::cluster_node::slots::pause::Pause;
+use larder::cluster_rules::id::{ClusterId, NodeProcess};
+use larder::cluster_rules::slot_set::SlotSet;
+use larder::cluster_rules::slot_table::TableChange;
 use larder::command::core::context::WorkerLocal;
 use larder::command::core::session::Session;
 use larder::command::dispatch::blocking::leave_queues;
 use larder::command::dispatch::execute::{CommandOutcome, execute};
 use larder::hub::clients::NewClient;
 use larder::hub::clients::blocked::{UnblockReason, WaitState, Waiter};
-use larder::peer::slots::client_notices;
-use larder::peer::slots::ownership::SlotOwnership;
-use larder::peer::slots::pause::Pause;
 use larder::resp::args::OwnedArgs;
 use larder::resp::reply::{Proto, Reply};
 

@@ -2,8 +2,8 @@
 
 use larder::base::clock::UnixTime;
 use larder::base::slot::slot_of;
-use larder::cluster::routing::RoutingView;
-use larder::cluster::slot_table::SlotTable;
+use larder::cluster_rules::routing::RoutingView;
+use larder::cluster_rules::slot_table::SlotTable;
 use larder::hub::cluster::{AdminRequest, NodeState, PeerConnectionStatus, PeerStatus};
 use std::sync::Arc;
 
@@ -141,7 +141,7 @@ fn announced_host_names_are_returned() {
     let mut named = member(0, node.address.port());
     named.client_address.hostname = "larder.example".to_owned();
     // A member without weight owns no slots.
-    let voter = larder::cluster::slot_table::Member {
+    let voter = larder::cluster_rules::slot_table::Member {
         weight: 0,
         ..member(1, 1)
     };

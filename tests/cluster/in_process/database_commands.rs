@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use larder::base::slot::Slot;
-use larder::cluster::slot_set::SlotSet;
+use larder::cluster_rules::slot_set::SlotSet;
 use larder::hub::tracking::SlotLoss;
 
 use crate::in_process::nodes::{Node, bootstrapped_table, member, start_node_with_gateway};

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use larder::base::clock::BootTime;
 use larder::base::slot::slot_of;
 use larder::cache_policy::prefix_rules::definition::parse_lines;
-use larder::cluster::routing::RoutingView;
-use larder::cluster::slot_set::SlotSet;
-use larder::cluster::slot_table::SlotTable;
+use larder::cluster_rules::routing::RoutingView;
+use larder::cluster_rules::slot_set::SlotSet;
+use larder::cluster_rules::slot_table::SlotTable;
 use larder::config::Config;
 use larder::resp::args::OwnedArgs;
 

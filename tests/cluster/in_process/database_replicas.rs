@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use larder::base::clock::BootTime;
 use larder::base::slot::Slot;
-use larder::cluster::slot_set::SlotSet;
-use larder::peer::node::Node;
-use larder::peer::replication::anti_entropy::KeySampler;
+use larder::cluster_node::node::Node;
+use larder::cluster_node::replication::anti_entropy::KeySampler;
+use larder::cluster_rules::slot_set::SlotSet;
 use larder::store::db::{Db, ExpiryUpdate, NewString};
 use larder::store::key::Key;
 use larder::store::replication::changeset::ChangesetReader;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use larder::base::slot::slot_of;
-use larder::cluster::id::{ClusterId, NodeProcess};
-use larder::cluster::slot_table::TableChange;
-use larder::peer::slots::ownership::SlotOwnership;
+use larder::cluster_node::slots::ownership::SlotOwnership;
+use larder::cluster_rules::id::{ClusterId, NodeProcess};
+use larder::cluster_rules::slot_table::TableChange;
 use larder::store::observe::fill_leases::{ConnectionId, FillLeaseTerms, Grant, Period};
 
 use crate::in_process::migration_target::hub;

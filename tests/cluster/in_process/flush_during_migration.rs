@@ -3,7 +3,7 @@
 
 use larder::base::slot::slot_of;
 use larder::base::wait::WakeEvent;
-use larder::cluster::slot_set::SlotSet;
+use larder::cluster_rules::slot_set::SlotSet;
 use std::sync::atomic::Ordering;
 
 use crate::in_process::nodes::{Node, cluster};

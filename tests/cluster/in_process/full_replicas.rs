@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use larder::cache_policy::eviction_policy::Policy;
-use larder::cluster::id::{ClusterId, NodeProcess};
-use larder::cluster::slot_table::{MembershipState, SlotTable, TableChange};
+use larder::cluster_node::slots::ownership::SlotOwnership;
+use larder::cluster_rules::id::{ClusterId, NodeProcess};
+use larder::cluster_rules::slot_table::{MembershipState, SlotTable, TableChange};
 use larder::hub::Hub;
-use larder::peer::slots::ownership::SlotOwnership;
 
 use crate::in_process::migration_target::hub;
 use crate::in_process::nodes::{add_replica, bootstrapped_table, commit, declare_dead, id, member};

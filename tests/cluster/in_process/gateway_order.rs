@@ -2,14 +2,14 @@
 //! owner. The other nodes are fakes that learn of the change at different times.
 
 use larder::base::slot::slot_of;
-use larder::cluster::id::{NodeId, NodeProcess};
-use larder::cluster::slot_table::{Member, SlotTable};
+use larder::cluster_rules::id::{NodeId, NodeProcess};
+use larder::cluster_rules::slot_table::{Member, SlotTable};
 use larder::command::core::gateway_link::{LinkMessage, Refusal};
 use larder::hub::cluster::links::{Link, LinkCipher};
 use larder::hub::pubsub::SubscriptionKind;
-use larder::net::transport::Transport;
 use larder::resp::args::OwnedArgs;
 use larder::resp::reply::Reply;
+use larder::socket::transport::Transport;
 use larder_gateway::limits::{GATEWAY_RETRY, GATEWAY_SILENCE};
 use std::io::{self, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};

@@ -8,13 +8,13 @@ use std::task::{Context, Waker};
 
 use larder::base::clock::Clock;
 use larder::base::format::FormatLevels;
-use larder::cluster::id::ClusterId;
+use larder::cluster_node::transport::frame::PeerHello;
+use larder::cluster_node::transport::net::{BoxFuture, Net, TcpNet};
+use larder::cluster_node::transport::noise::Secrets;
+use larder::cluster_node::transport::pool::{ConnectionPool, Identity, RequestHandler};
+use larder::cluster_node::transport::threads::NodeThreads;
+use larder::cluster_rules::id::ClusterId;
 use larder::hub::cluster::links::{GatewayLinks, Link};
-use larder::peer::transport::frame::PeerHello;
-use larder::peer::transport::net::{BoxFuture, Net, TcpNet};
-use larder::peer::transport::noise::Secrets;
-use larder::peer::transport::pool::{ConnectionPool, Identity, RequestHandler};
-use larder::peer::transport::threads::NodeThreads;
 use tokio::sync::{mpsc, watch};
 
 use crate::in_process::nodes::id;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use larder::base::slot::Slot;
-use larder::cluster::id::{ClusterId, NodeProcess};
-use larder::cluster::slot_table::TableChange;
-use larder::peer::slots::ownership::SlotOwnership;
+use larder::cluster_node::slots::ownership::SlotOwnership;
+use larder::cluster_rules::id::{ClusterId, NodeProcess};
+use larder::cluster_rules::slot_table::TableChange;
 
 use crate::in_process::nodes;
 use crate::in_process::replicas::{Pair, eventually, run};

@@ -2,16 +2,16 @@
 
 use larder::app;
 use larder::base::clock::{BootTime, UnixTime};
-use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
-use larder::cluster::rebalance;
-use larder::cluster::routing::RoutingView;
-use larder::cluster::slot_set::SlotSet;
-use larder::cluster::slot_table::in_sync::ReplicaChange;
-use larder::cluster::slot_table::{
+use larder::cluster_rules::id::{ClusterId, NodeId, NodeProcess};
+use larder::cluster_rules::rebalance;
+use larder::cluster_rules::routing::RoutingView;
+use larder::cluster_rules::slot_set::SlotSet;
+use larder::cluster_rules::slot_table::in_sync::ReplicaChange;
+use larder::cluster_rules::slot_table::{
     Assignment, ClientAddress, Member, MembershipState, NewAbsence, Placement, SlotTable,
     TableChange,
 };
-use larder::cluster::voters::voter_count;
+use larder::cluster_rules::voters::voter_count;
 use larder::config::redis::Dialect;
 use larder::config::sources::{self, Setting};
 use larder::config::store::ConfigStore;

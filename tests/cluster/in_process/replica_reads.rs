@@ -1,8 +1,8 @@
 //! Replicas as clients and operators see them.
 
 use larder::base::slot::slot_of;
-use larder::cluster::slot_set::SlotSet;
-use larder::cluster::slot_table::SlotTable;
+use larder::cluster_rules::slot_set::SlotSet;
+use larder::cluster_rules::slot_table::SlotTable;
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::replication::slots::SlotRole;
 use std::sync::Arc;

@@ -12,28 +12,30 @@ use larder::base::clock::{BootTime, Clock};
 use larder::base::rng::Rng;
 use larder::base::slot::{Slot, slot_of};
 use larder::cache_policy::eviction_policy::Policy;
-use larder::cluster::id::{ClusterId, NodeProcess};
-use larder::cluster::slot_set::SlotSet;
-use larder::cluster::slot_table::{ClientAddress, Member, SlotTable, TableChange, TableVersion};
-use larder::config::Config;
-use larder::config::store::ConfigStore;
-use larder::peer::node::Node;
-use larder::peer::replication::anti_entropy;
-use larder::peer::replication::changesets::{
+use larder::cluster_node::node::Node;
+use larder::cluster_node::replication::anti_entropy;
+use larder::cluster_node::replication::changesets::{
     Acknowledgement, ChangesetPart, MessageHeader, put_change,
 };
-use larder::peer::replication::replica::ReplicaReceiver;
-use larder::peer::replication::stream::MESSAGE_BYTES;
-use larder::peer::rpc::message::{self, RpcRequest, RpcResponse, SendTime};
-use larder::peer::rpc::numbers::{AttachmentNumber, CopyNumber, MessageNumber};
-use larder::peer::slots::claim::Claim;
-use larder::peer::slots::copies::CopiesOf;
-use larder::peer::slots::ownership::SlotOwnership;
-use larder::peer::start::{NodeConfig, start};
-use larder::peer::transport::net::TcpNet;
-use larder::peer::transport::noise::DisconnectReason;
-use larder::peer::transport::peer_error::PeerError;
-use larder::peer::transport::threads::NodeThreads;
+use larder::cluster_node::replication::replica::ReplicaReceiver;
+use larder::cluster_node::replication::stream::MESSAGE_BYTES;
+use larder::cluster_node::rpc::message::{self, RpcRequest, RpcResponse, SendTime};
+use larder::cluster_node::rpc::numbers::{AttachmentNumber, CopyNumber, MessageNumber};
+use larder::cluster_node::slots::claim::Claim;
+use larder::cluster_node::slots::copies::CopiesOf;
+use larder::cluster_node::slots::ownership::SlotOwnership;
+use larder::cluster_node::start::{NodeConfig, start};
+use larder::cluster_node::transport::net::TcpNet;
+use larder::cluster_node::transport::noise::DisconnectReason;
+use larder::cluster_node::transport::peer_error::PeerError;
+use larder::cluster_node::transport::threads::NodeThreads;
+use larder::cluster_rules::id::{ClusterId, NodeProcess};
+use larder::cluster_rules::slot_set::SlotSet;
+use larder::cluster_rules::slot_table::{
+    ClientAddress, Member, SlotTable, TableChange, TableVersion,
+};
+use larder::config::Config;
+use larder::config::store::ConfigStore;
 use larder::raft::WriteMode;
 use larder::store::compression::DictionaryName;
 use larder::store::db::{ExpiryUpdate, NewString};

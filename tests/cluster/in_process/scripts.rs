@@ -2,8 +2,8 @@
 //! script.
 
 use larder::base::slot::{Slot, slot_of};
-use larder::cluster::slot_set::SlotSet;
-use larder::cluster::slot_table::SlotTable;
+use larder::cluster_rules::slot_set::SlotSet;
+use larder::cluster_rules::slot_table::SlotTable;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

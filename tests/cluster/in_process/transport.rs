@@ -15,17 +15,17 @@ use larder::base::format::FormatLevels;
 use larder::base::limits::{PEER_CONTROL_MAX_BYTES, PEER_PUBLISH_MAX_BYTES};
 use larder::base::lock::Mutex;
 use larder::base::rng::Rng;
-use larder::cluster::id::{ClusterId, NodeId};
-use larder::peer::limits::{PEER_BULK_MAX_BYTES, PEER_TICK};
-use larder::peer::transport::frame::{LinkClass, PeerHello};
-use larder::peer::transport::net::{BoxFuture, Net, TcpNet};
-use larder::peer::transport::noise::OPENING_BYTES;
-use larder::peer::transport::noise::Secrets;
-use larder::peer::transport::peer_error::PeerError;
-use larder::peer::transport::pool::{
+use larder::cluster_node::limits::{PEER_BULK_MAX_BYTES, PEER_TICK};
+use larder::cluster_node::transport::frame::{LinkClass, PeerHello};
+use larder::cluster_node::transport::net::{BoxFuture, Net, TcpNet};
+use larder::cluster_node::transport::noise::OPENING_BYTES;
+use larder::cluster_node::transport::noise::Secrets;
+use larder::cluster_node::transport::peer_error::PeerError;
+use larder::cluster_node::transport::pool::{
     ConnectionPool, Destination, Identity, LinkError, RequestHandler,
 };
-use larder::peer::transport::threads::NodeThreads;
+use larder::cluster_node::transport::threads::NodeThreads;
+use larder::cluster_rules::id::{ClusterId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;

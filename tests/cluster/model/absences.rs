@@ -17,10 +17,10 @@ use std::sync::Arc;
 use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
 use larder_base::slot::Slot;
-use larder_cluster::id::{ClusterId, NodeId, NodeProcess};
-use larder_cluster::rebalance;
-use larder_cluster::slot_table::in_sync::ReplicaChange;
-use larder_cluster::slot_table::{
+use larder_cluster_rules::id::{ClusterId, NodeId, NodeProcess};
+use larder_cluster_rules::rebalance;
+use larder_cluster_rules::slot_table::in_sync::ReplicaChange;
+use larder_cluster_rules::slot_table::{
     Member, MembershipState, NewAbsence, SlotRange, SlotTable, TableChange,
 };
 use stateright::{Model, Property};

@@ -12,8 +12,8 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use larder_cluster::bootstrap::seeds::{ResolvedSeed, SeedNodes};
-use larder_cluster::id::NodeId;
+use larder_cluster_rules::bootstrap::seeds::{ResolvedSeed, SeedNodes};
+use larder_cluster_rules::id::NodeId;
 use stateright::{Model, Property};
 
 /// Largest number of clusters created in one run. A second one is a fault, unless all nodes have

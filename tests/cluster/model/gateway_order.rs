@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use larder_base::slot::Slot;
-use larder_cluster::gateway_request_order::failure::{Action, Failure, KeyUse, RequestClass};
-use larder_cluster::gateway_request_order::{Ending, LinkId, Order, PartId, Scope};
-use larder_cluster::id::NodeId;
+use larder_cluster_rules::gateway_request_order::failure::{Action, Failure, KeyUse, RequestClass};
+use larder_cluster_rules::gateway_request_order::{Ending, LinkId, Order, PartId, Scope};
+use larder_cluster_rules::id::NodeId;
 use stateright::{Model, Property};
 
 /// The gateway's own node. The others are 1 and 2.

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use larder_base::clock::{BootTime, RunTime};
-use larder_cluster::lease::{Lease, LeaseTable};
-use larder_cluster::slot_table::SlotTable;
-use larder_cluster::slot_table::examples::new_cluster;
+use larder_cluster_rules::lease::{Lease, LeaseTable};
+use larder_cluster_rules::slot_table::SlotTable;
+use larder_cluster_rules::slot_table::examples::new_cluster;
 use stateright::{Model, Property};
 
 /// The leader's own timeout, and that of the first member.

@@ -3,8 +3,8 @@
 //!
 //! The model knows what each failure has really done.
 
-use larder_cluster::gateway_request_order::failure::{Action, Failure, RequestClass, action};
-use larder_cluster::id::NodeId;
+use larder_cluster_rules::gateway_request_order::failure::{Action, Failure, RequestClass, action};
+use larder_cluster_rules::id::NodeId;
 use stateright::{Model, Property};
 
 const ATTEMPTS_MAX: u8 = 4;

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use larder::cluster::health::HealthStatus;
+use larder::cluster_rules::health::HealthStatus;
 use larder::hub::events::EventKind;
 use larder::hub::overview::model::Overview;
 

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use larder::base::rng::Rng;
-use larder::cluster::generation::Term;
-use larder::cluster::id::NodeId;
-use larder::cluster::slot_table::TableChange;
+use larder::cluster_rules::generation::Term;
+use larder::cluster_rules::id::NodeId;
+use larder::cluster_rules::slot_table::TableChange;
 use larder::raft::{Consensus, RaftStorage};
 use tokio::time::Instant;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use larder::base::clock::BootTime;
-use larder::cluster::generation::Term;
-use larder::cluster::id::NodeId;
+use larder::cluster_rules::generation::Term;
+use larder::cluster_rules::id::NodeId;
 use larder::raft::{Consensus, RaftStorage};
 use tokio::time::sleep;
 

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use larder::cluster::id::ClusterId;
-use larder::cluster::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
-use larder::cluster::slot_table::{ChangeError, MembershipState, TableChange};
+use larder::cluster_rules::id::ClusterId;
+use larder::cluster_rules::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
+use larder::cluster_rules::slot_table::{ChangeError, MembershipState, TableChange};
 use larder::raft::{ConfirmError, ProposeError, RaftStorage};
 use tokio::time::Instant;
 

@@ -8,8 +8,10 @@ use std::time::Duration;
 use larder::base::clock::Clock;
 use larder::base::lock::Mutex;
 use larder::base::rng::Rng;
-use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
-use larder::cluster::slot_table::{ChangeError, ChangeResult, Member, SlotTable, TableChange};
+use larder::cluster_rules::id::{ClusterId, NodeId, NodeProcess};
+use larder::cluster_rules::slot_table::{
+    ChangeError, ChangeResult, Member, SlotTable, TableChange,
+};
 use larder::raft::{Consensus, ProposeError, RaftStorage, RaftTransport, Timing, TransportFuture};
 
 /// The timing of all tests.

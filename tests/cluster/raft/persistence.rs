@@ -7,8 +7,8 @@ use std::path::Path;
 use larder::base::clock::UnixTime;
 use larder::base::format::FormatLevels;
 use larder::base::rng::Rng;
-use larder::cluster::id::{ClusterId, NodeId};
-use larder::cluster::slot_table::{ChangeError, TableChange};
+use larder::cluster_rules::id::{ClusterId, NodeId};
+use larder::cluster_rules::slot_table::{ChangeError, TableChange};
 use larder::raft::{
     RaftStorage, STATE_FILE, WriteMode, check_state_body, check_state_file, node_identity,
 };

@@ -10,8 +10,8 @@ use tokio::time::sleep;
 use larder::base::clock::UnixTime;
 use larder::base::format::FormatLevels;
 use larder::base::rng::Rng;
-use larder::cluster::health::{Bottleneck, TimeoutAdvice};
-use larder::cluster::slot_table::TableChange;
+use larder::cluster_rules::health::{Bottleneck, TimeoutAdvice};
+use larder::cluster_rules::slot_table::TableChange;
 use larder::raft::{WriteMode, node_identity};
 
 use crate::raft::network::{Net, TIMEOUT, member, run, table, until};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use larder::base::limits::DEMOTION_TIMEOUT;
-use larder::cluster::id::NodeId;
-use larder::cluster::slot_table::{SlotTable, TableChange};
-use larder::cluster::voters::VoterCandidate;
+use larder::cluster_rules::id::NodeId;
+use larder::cluster_rules::slot_table::{SlotTable, TableChange};
+use larder::cluster_rules::voters::VoterCandidate;
 use larder::raft::{Consensus, ConsensusError, RaftStorage, ReconfigureOutcome};
 
 use crate::raft::network::{Net, TIMEOUT, converge, id, member, run, table, until};

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use larder::base::slot::{SLOT_COUNT, Slot, slot_of};
-use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
-use larder::cluster::slot_set::SlotSet;
-use larder::cluster::slot_table::{SlotRange, SlotTable, TableVersion};
+use larder::cluster_node::node::Node;
+use larder::cluster_rules::id::{ClusterId, NodeId, NodeProcess};
+use larder::cluster_rules::slot_set::SlotSet;
+use larder::cluster_rules::slot_table::{SlotRange, SlotTable, TableVersion};
 use larder::hub::replication::WritePosition;
-use larder::peer::node::Node;
 use larder::raft::RaftStatus;
 use larder::store::db::Db;
 use larder::store::index::ScanPosition;

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 
 use larder::base::slot::Slot;
-use larder::cluster::id::NodeId;
-use larder::cluster::slot_set::SlotSet;
-use larder::cluster::slot_table::SlotTable;
+use larder::cluster_rules::id::NodeId;
+use larder::cluster_rules::slot_set::SlotSet;
+use larder::cluster_rules::slot_table::SlotTable;
 
 use crate::host::Host;
 

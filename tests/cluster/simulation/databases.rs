@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use larder::base::rng::Rng;
 use larder::base::slot::Slot;
-use larder::cluster::id::NodeId;
+use larder::cluster_rules::id::NodeId;
 use larder::hub::cluster::AdminRequest;
 use larder::resp::args::OwnedArgs;
 

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use larder::cluster::slot_table::{Member, MembershipState};
+use larder::cluster_rules::slot_table::{Member, MembershipState};
 use larder::hub::cluster::{AdminError, AdminRequest};
 use tokio::sync::oneshot::Receiver;
 

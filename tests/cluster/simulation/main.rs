@@ -85,7 +85,7 @@ use larder::base::clock::millis;
 use larder::base::rng::Rng;
 use larder::base::slot::SLOT_COUNT;
 use larder::cache_policy::memory_budget::COPY_WAIT;
-use larder::cluster::slot_table::TableVersion;
+use larder::cluster_rules::slot_table::TableVersion;
 use larder::config::Config;
 use libtest_mimic::{Arguments, Failed, Trial};
 use support::compression;

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use larder::base::slot::{Slot, slot_of};
-use larder::cluster::id::NodeId;
-use larder::cluster::routing::SlotLocation;
-use larder::cluster::slot_set::SlotSet;
-use larder::cluster::slot_table::{SlotMigration, SlotTable};
+use larder::cluster_rules::id::NodeId;
+use larder::cluster_rules::routing::SlotLocation;
+use larder::cluster_rules::slot_set::SlotSet;
+use larder::cluster_rules::slot_table::{SlotMigration, SlotTable};
 
 use crate::clients::ask;
 use crate::host::Host;
@@ -138,7 +138,7 @@ fn is_at(world: &World, table: &SlotTable, movement: &SlotMigration, step: Step)
         return false;
     };
     let first = Slot::new(movement.start).expect("a slot");
-    let is_paused = |routes: &larder::cluster::routing::SlotRouter| {
+    let is_paused = |routes: &larder::cluster_rules::routing::SlotRouter| {
         routes.locate(&routes.view(), first) == SlotLocation::Paused
     };
     let is_held = is_paused(&source.hub().cluster.router);

@@ -19,8 +19,8 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use larder::base::lock::Mutex;
-use larder::peer::limits::PEER_CONNECT;
-use larder::peer::transport::net::{AsyncSocket, BoxFuture, Net, PeerListener};
+use larder::cluster_node::limits::PEER_CONNECT;
+use larder::cluster_node::transport::net::{AsyncSocket, BoxFuture, Net, PeerListener};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{sleep, timeout};
 use turmoil::net::tcp::{OwnedReadHalf, OwnedWriteHalf};

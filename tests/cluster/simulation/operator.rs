@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use larder::base::slot::slot_of;
-use larder::cluster::id::NodeId;
+use larder::cluster_rules::id::NodeId;
 
 use crate::current_copies::CurrentCopies;
 use crate::faults::{heal, start_all};

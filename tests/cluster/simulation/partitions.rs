@@ -2,7 +2,7 @@
 //! every node.
 
 use larder::base::clock::millis;
-use larder::peer::limits::{PEER_PROBE_AFTER, PEER_PROBE_TIMEOUT, PEER_TICK};
+use larder::cluster_node::limits::{PEER_PROBE_AFTER, PEER_PROBE_TIMEOUT, PEER_TICK};
 
 use crate::failover::{NEW_LEADER_MS, PROMISED_MS, PROMISED_SILENCE_MS};
 use crate::faults::heal;

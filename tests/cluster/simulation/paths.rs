@@ -1,7 +1,7 @@
 //! The path between two nodes stays cut, in a cluster of three or four. Clients read and write at
 //! every node.
 
-use larder::cluster::slot_table::Member;
+use larder::cluster_rules::slot_table::Member;
 
 use crate::ailments::Ailment;
 use crate::faults::heal;

@@ -3,7 +3,7 @@
 
 use larder::base::clock::millis;
 use larder::base::limits::PEER_BACKOFF;
-use larder::cluster::slot_set::SlotSet;
+use larder::cluster_rules::slot_set::SlotSet;
 use larder::hub::cluster::{AdminError, AdminRequest};
 use tokio::sync::oneshot::Receiver;
 

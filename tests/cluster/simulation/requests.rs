@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use larder::base::slot::Slot;
-use larder::cluster::slot_set::SlotSet;
+use larder::cluster_rules::slot_set::SlotSet;
 use larder::command::core::replicated_writes::AwaitedWrites;
 use larder::command::core::session::Session;
 use larder::hub::Hub;

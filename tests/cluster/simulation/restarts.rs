@@ -1,6 +1,6 @@
 //! Graceful restarts of nodes with disks, while clients read and write.
 
-use larder::cluster::slot_set::SlotSet;
+use larder::cluster_rules::slot_set::SlotSet;
 
 use crate::faults::start_all;
 use crate::{FORM_MS, SETTLE_MS, World, case_of};

@@ -6,9 +6,9 @@ use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
 use larder::base::slot::{Slot, SpreadDatabase};
-use larder::cluster::slot_set::SlotSet;
+use larder::cluster_node::node::Node;
+use larder::cluster_rules::slot_set::SlotSet;
 use larder::command::core::session::Session;
-use larder::peer::node::Node;
 use larder::resp::args::OwnedArgs;
 
 use crate::checks::key_checksums;

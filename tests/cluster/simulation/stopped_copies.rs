@@ -2,8 +2,8 @@
 //! on them.
 
 use larder::base::slot::{Slot, slot_of};
-use larder::cluster::id::NodeId;
-use larder::cluster::slot_set::SlotSet;
+use larder::cluster_rules::id::NodeId;
+use larder::cluster_rules::slot_set::SlotSet;
 use larder::store::replication::digest::SAMPLED_NAME_MAX;
 
 use crate::faults::start_all;

@@ -5,7 +5,7 @@
 
 use larder::base::slot::slot_of;
 use larder::cache_policy::eviction_policy::Policy;
-use larder::peer::replication::changesets::{changes, parts, put_change};
+use larder::cluster_node::replication::changesets::{changes, parts, put_change};
 use larder::store::key::ShardMap;
 use larder::store::keyspace::Keyspace;
 use larder::store::replication::incoming::IncomingSlots;

@@ -84,7 +84,8 @@ fn edit<T: Typed>(keyspace: &Keyspace, name: &[u8], how: impl FnOnce(&mut T)) {
     keyspace.with_slot(key.slot, |db, _| {
         let found = db.find(&key, NOW_MS);
         db.edit_value(&key, found, NOW_MS, |value| {
-            EditOutcome::changed(how(value))
+            how(value);
+            EditOutcome::changed(())
         })
         .expect("there is room");
     });

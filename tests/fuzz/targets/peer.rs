@@ -4,15 +4,15 @@
 //! The first byte selects the class of the connection and the size of the fragments.
 
 use larder::base::limits::CLUSTER_NODES_MAX;
-use larder::hub::pubsub::forward::Records;
-use larder::peer::gossip::{codec, metadata, seeds};
-use larder::peer::limits::PEER_HELLO_MAX_BYTES;
-use larder::peer::replication::changesets::Acknowledgement;
-use larder::peer::rpc::message::{self, RpcRequest};
-use larder::peer::transport::frame::{
+use larder::cluster_node::gossip::{codec, metadata, seeds};
+use larder::cluster_node::limits::PEER_HELLO_MAX_BYTES;
+use larder::cluster_node::replication::changesets::Acknowledgement;
+use larder::cluster_node::rpc::message::{self, RpcRequest};
+use larder::cluster_node::transport::frame::{
     GREETING_BYTES, LinkClass, PeerHello, Reassembler, check_greeting, fragments, greeting,
 };
-use larder::peer::transport::peer_error::PeerError;
+use larder::cluster_node::transport::peer_error::PeerError;
+use larder::hub::pubsub::forward::Records;
 
 pub fn run(input: &[u8]) {
     let Some((choice, rest)) = input.split_first() else {

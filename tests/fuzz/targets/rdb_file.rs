@@ -7,7 +7,7 @@ use std::io::{self, BufReader, Read};
 use std::os::unix::fs::FileExt;
 
 use larder::base::format::FormatLevels;
-use larder::cluster::saved_node::SavedNode;
+use larder::cluster_rules::saved_node::SavedNode;
 use larder::rdb::file::{FileBatches, FileRange};
 use larder::rdb::item::{Format, FormatError, HEADER_BYTES, Item};
 use larder::rdb::reader::BatchReader;

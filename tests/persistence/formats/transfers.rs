@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use larder::base::slot::{Slot, slot_of};
+use larder::cluster_node::replication::changesets::{self, ChangesetPart};
+use larder::cluster_node::replication::checksum::key_checksums;
 use larder::config::Config;
-use larder::peer::replication::changesets::{self, ChangesetPart};
-use larder::peer::replication::checksum::key_checksums;
 use larder::store::attributes::{AttributesBuf, CacheTag};
 use larder::store::entry::Queue;
 use larder::store::replication::changeset::ChangesetNumber;

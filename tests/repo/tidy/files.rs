@@ -121,6 +121,41 @@ fn every_file_starts_with_a_description() {
 }
 
 #[test]
+fn types_of_one_crate_have_different_names() {
+    let mut first_files = BTreeMap::new();
+    let mut found = Vec::new();
+    for source in &sources() {
+        let Some(path) = source.path.strip_prefix("src/") else {
+            continue;
+        };
+        if path.contains("tests") {
+            continue;
+        }
+
+        let crate_name = path.split('/').next().unwrap_or_default();
+        for name in source.code.lines().filter_map(defined_type) {
+            let key = (crate_name.to_owned(), name.to_owned());
+            if let Some(first) = first_files.insert(key, source.path.clone()) {
+                found.push(format!("{name}: {first} and {}", source.path));
+            }
+        }
+    }
+    assert!(first_files.len() > 100);
+    assert_none("types that share a name:", found);
+}
+
+/// The name of the struct, enum or trait that a line defines at the top level of its file.
+fn defined_type(line: &str) -> Option<&str> {
+    let line = match line.strip_prefix("pub") {
+        Some(rest) => rest.split_once(' ')?.1,
+        None => line,
+    };
+    let (keyword, rest) = line.split_once(' ')?;
+    let name = rest.split(|c: char| !c.is_alphanumeric()).next();
+    name.filter(|_| matches!(keyword, "struct" | "enum" | "trait"))
+}
+
+#[test]
 fn the_top_level_of_the_repository_has_no_other_names() {
     let entries = fs::read_dir(repository()).unwrap_or_else(|error| panic!("{error}"));
     let found = entries

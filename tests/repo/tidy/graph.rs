@@ -24,9 +24,9 @@ fn circles_in_src_command_are_small() {
 }
 
 #[test]
-fn peer_and_persistence_have_no_circles() {
+fn cluster_node_and_persistence_have_no_circles() {
     let sources = sources();
-    for name in ["peer", "persistence"] {
+    for name in ["cluster-node", "persistence"] {
         assert_none("circles of imports:", shown(&sources, name, |_| true));
     }
 }

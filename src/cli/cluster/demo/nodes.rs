@@ -10,8 +10,8 @@ use anyhow::{Context, bail};
 
 use crate::args::STEP_SECONDS;
 use larder_base::clock::Clock;
-use larder_client::endpoint::{Endpoint, ServerTarget};
 use larder_config::environment::PREFIX;
+use larder_redis_client::endpoint::{Endpoint, ServerTarget};
 
 pub(super) const NODES: usize = 3;
 /// `maxmemory` of each node. It is small, so that the shop fills it within seconds.

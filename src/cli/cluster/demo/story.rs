@@ -5,7 +5,7 @@ use crate::cluster::demo::nodes::NODES;
 use crate::cluster::demo::traffic::Outcomes;
 use crate::watch::events::{PrintedEvents, line, timed_line};
 use larder_base::text::{count, counted, duration, size};
-use larder_cluster::health::HealthStatus;
+use larder_cluster_rules::health::HealthStatus;
 use larder_hub::overview::model::Overview;
 
 /// The state that the user knows of.

@@ -15,8 +15,8 @@ use super::records::Records;
 use larder_base::clock::{Clock, millis};
 use larder_base::lock::Mutex;
 use larder_base::rng::Rng;
-use larder_client::connection::ServerConnection;
-use larder_client::endpoint::ServerTarget;
+use larder_redis_client::connection::ServerConnection;
+use larder_redis_client::endpoint::ServerTarget;
 
 /// Reads of each kind in one pipeline, and the pause after it. Together they make at most 3,000
 /// reads a second.

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::settings::SourceSetting;
 use larder_base::text::{counted, printable};
-use larder_client::connection::ServerConnection;
-use larder_client::endpoint::ServerTarget;
 use larder_command::core::spec::Spec;
 use larder_command::core::spec::handling::{GatewayRule, MultiRule};
 use larder_command::families;
 use larder_config::redis::parameters::{Effect, effect};
+use larder_redis_client::connection::ServerConnection;
+use larder_redis_client::endpoint::ServerTarget;
 
 /// The choice between a cluster's databases.
 pub(super) const DATABASES: &str = "In the URL of a cluster, /1 behaves like one Redis. Use it for queues, rate limiters, and when\n\

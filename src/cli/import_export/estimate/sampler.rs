@@ -16,10 +16,10 @@ use crate::import_export::{ProgressTimer, Report};
 use larder_base::clock::Clock;
 use larder_base::slot::{Slot, slot_of};
 use larder_base::text::{count, counted, size};
-use larder_client::connection::{ServerConnection, text_of};
-use larder_client::endpoint::ServerTarget;
-use larder_client::topology::Topology;
 use larder_persistence::redis::follow::keys::{FetchedValue, VALUE_COMMANDS, strings_of};
+use larder_redis_client::connection::{ServerConnection, text_of};
+use larder_redis_client::endpoint::ServerTarget;
+use larder_redis_client::topology::Topology;
 use larder_store::compression::STRING_BYTES_MAX;
 use larder_store::value::Thresholds;
 
@@ -34,8 +34,8 @@ const BATCH_BYTES: u64 = 64 << 10;
 /// A cluster is scanned slot by slot, so its sample is not random if one hash tag has more than
 /// this part of it.
 const TAG_SHARE_MAX: f64 = 0.05;
-/// A larger value is not read as a whole, because its DUMP would delay the source's clients. The longest
-/// string that is compressed takes less, also with the rounding of the source's allocator.
+/// A larger value is not read as a whole, because its DUMP would delay the source's clients. The
+/// longest string that is compressed takes less, also with the rounding of the source's allocator.
 const VALUE_BYTES_MAX: u64 = STRING_BYTES_MAX as u64 * 3 / 2;
 /// The part that is read of a larger list or hash: about these bytes, in at most so many elements.
 const PART_BYTES: u64 = 2 << 20;

@@ -3,10 +3,10 @@
 use anyhow::bail;
 use redis_protocol::resp2::types::OwnedFrame;
 
-use larder_client::connection::{ServerConnection, text_of};
-use larder_client::endpoint::ServerTarget;
 use larder_command::data::access::thresholds;
 use larder_config::{Config, param};
+use larder_redis_client::connection::{ServerConnection, text_of};
+use larder_redis_client::endpoint::ServerTarget;
 
 /// The beginnings of the parameters that decide how a value is encoded.
 const THRESHOLD_PREFIXES: [&str; 5] = [

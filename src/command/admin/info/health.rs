@@ -3,8 +3,8 @@
 //! it hides the cluster otherwise.
 
 use crate::admin::info::{InfoContext, InfoText};
-use larder_cluster::removal_forecast::Shortfall;
-use larder_cluster::slot_table::Member;
+use larder_cluster_rules::removal_forecast::Shortfall;
+use larder_cluster_rules::slot_table::Member;
 use larder_hub::events::losses;
 
 pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {

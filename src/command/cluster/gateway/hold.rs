@@ -9,7 +9,7 @@ use super::PartTarget;
 use crate::core::session::Session;
 use larder_base::clock::RunTime;
 use larder_base::limits::MIGRATION_PAUSE_MAX;
-use larder_cluster::routing::{RoutingView, SlotLocation};
+use larder_cluster_rules::routing::{RoutingView, SlotLocation};
 use larder_hub::Hub;
 use larder_hub::cluster::counters::increment;
 use larder_hub::mailboxes::persistence::Restriction;

@@ -41,7 +41,7 @@ use crate::dispatch::route::{
 use larder_base::num::parse_i64;
 use larder_base::slot::Slot;
 use larder_base::wait::Wait;
-use larder_cluster::routing::SlotLocation;
+use larder_cluster_rules::routing::SlotLocation;
 use larder_config::Config;
 use larder_hub::cluster::counters::increment;
 use larder_resp::args::Args;

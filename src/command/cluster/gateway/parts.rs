@@ -5,9 +5,9 @@ use crate::core::spec::handling::SlotMerge;
 use crate::data::string::multi::MsetexRequest;
 use larder_base::slot::Slot;
 use larder_base::slot::SpreadDatabase;
-use larder_cluster::id::NodeId;
-use larder_cluster::routing::RoutingView;
-use larder_cluster::slot_table::Member;
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::routing::RoutingView;
+use larder_cluster_rules::slot_table::Member;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::replicated_writes::ReplicatedWrites;
 use larder_base::slot::Slot;
-use larder_cluster::id::NodeId;
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::slot_set::SlotSet;
 use larder_hub::Hub;
 use larder_hub::cluster::fencing::Fence;
 use larder_resp::args::{Args, OwnedArgs};

@@ -1,4 +1,5 @@
-//! Key specs: rules that find the keys of a request. [`keys`](crate::core::key_positions) applies them.
+//! Key specs: rules that find the keys of a request. [`keys`](crate::core::key_positions) applies
+//! them.
 
 /// A set of key flags: how the command uses the keys of one spec.
 pub type KeyFlags = u16;

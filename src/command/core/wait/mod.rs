@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use larder_base::clock::{RunTime, UnixTime};
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster_rules::slot_set::SlotSet;
 use larder_hub::cache::purge::Purge;
 use larder_hub::clients::Client;
 use larder_hub::cluster::AdminOutcome;

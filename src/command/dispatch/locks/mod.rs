@@ -177,8 +177,9 @@ pub(crate) fn needed_shards(
             return data.shard_map().database_set();
         }
         let mut shards = ShardSet::EMPTY;
-        let visited =
-            key_positions::for_each_key(spec, args, |at, _| shards.insert(data.key(&args[at]).shard));
+        let visited = key_positions::for_each_key(spec, args, |at, _| {
+            shards.insert(data.key(&args[at]).shard)
+        });
         // With malformed arguments the handler fails, but may access any shard first. A script
         // without keys needs no locks at first.
         let is_whole = visited.is_ok() || spec.has(NO_MANDATORY_KEYS);

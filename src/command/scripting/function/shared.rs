@@ -16,7 +16,7 @@ use crate::agreed::{self, Entries, LIBRARIES};
 use crate::core::context::Cx;
 use crate::scripting::function::dump::describe_all;
 use crate::scripting::function::manage::{LIBRARY_NOT_FOUND, conflict_error};
-use larder_cluster::slot_table::settings::AgreedSettings;
+use larder_cluster_rules::slot_table::settings::AgreedSettings;
 use larder_hub::Hub;
 use larder_hub::scripting::functions::{Function, Library, LibraryError, RestorePolicy};
 use larder_resp::error::Error;

@@ -10,9 +10,9 @@ use redis_protocol::resp2::types::OwnedFrame;
 
 use super::source::connect;
 use larder_base::clock::Clock;
-use larder_client::connection::ServerConnection;
-use larder_client::endpoint::ServerTarget;
 use larder_rdb::value_dump::FOOTER_BYTES;
+use larder_redis_client::connection::ServerConnection;
+use larder_redis_client::endpoint::ServerTarget;
 use larder_resp::args::{Args, OwnedArgs};
 
 /// Attempts of a pipeline. The pause before each one is longer by this step.

@@ -12,12 +12,12 @@ use crate::redis::follow::copier::Copier;
 use crate::redis::follow::stages::{FollowOptions, follow};
 use crate::redis::follow::target::{ImportTarget, Request};
 use larder_base::slot::Slot;
-use larder_client::connection::decode_reply;
-use larder_client::endpoint::{Endpoint, ServerTarget};
 use larder_command::import_client::ImportClient;
 use larder_config::tls::TlsFiles;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{ImportPhase, PrimaryLink, Restriction};
+use larder_redis_client::connection::decode_reply;
+use larder_redis_client::endpoint::{Endpoint, ServerTarget};
 use larder_resp::args::OwnedArgs;
 
 /// Limit for each step with the primary. A shutdown waits for the current one.

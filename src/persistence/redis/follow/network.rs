@@ -15,9 +15,9 @@ use redis_protocol::resp2::types::OwnedFrame;
 
 use crate::redis::follow::target::{ImportTarget, Request};
 use larder_base::slot::{ALL_SLOTS_COUNT, Slot, SpreadDatabase};
-use larder_client::connection::{ServerConnection, text_of};
-use larder_client::endpoint::ServerTarget;
-use larder_client::topology::Topology;
+use larder_redis_client::connection::{ServerConnection, text_of};
+use larder_redis_client::endpoint::ServerTarget;
+use larder_redis_client::topology::Topology;
 use larder_resp::args::OwnedArgs;
 
 /// Attempts of a request, and the pause between two. Together they outlast a failover.

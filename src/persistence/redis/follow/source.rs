@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 
-use larder_client::connection::ServerConnection;
-use larder_client::endpoint::ServerTarget;
 use larder_rdb::reader::{Batch, BatchReader};
+use larder_redis_client::connection::ServerConnection;
+use larder_redis_client::endpoint::ServerTarget;
 
 /// Longest value or command. RESTORE accepts no more by default.
 pub const ITEM_MAX_BYTES: usize = 512 << 20;

@@ -14,9 +14,9 @@ use crate::redis::follow::source::{Refusal, ReplicationLink, StreamPosition};
 use crate::redis::follow::stream::{CommandStream, StreamMessage};
 use crate::redis::follow::target::ImportTarget;
 use larder_base::clock::Clock;
-use larder_client::endpoint::ServerTarget;
 use larder_hub::mailboxes::persistence::{ImportPhase, ImportProgress};
 use larder_rdb::item::Item;
+use larder_redis_client::endpoint::ServerTarget;
 
 const READ_BYTES: usize = 128 * 1024;
 /// Time between two acknowledgements. Redis starts the stream only after one.

@@ -24,7 +24,7 @@ use crate::connection::scratch::Scratch;
 use crate::connection::write_order::WaitingWrites;
 use larder_base::clock::UnixTime;
 use larder_base::wait::{RetryReason, Wait};
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster_rules::slot_set::SlotSet;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::gateway_link::REPLY_TOO_LARGE;
 use larder_command::core::session::{Closing, ReplyMode};

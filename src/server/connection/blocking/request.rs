@@ -6,7 +6,7 @@ use std::task::Context;
 
 use tokio::time::Sleep;
 
-use larder_cluster::slot_set::SlotSet;
+use larder_cluster_rules::slot_set::SlotSet;
 use larder_command::core::session::Session;
 use larder_command::core::wait::blocked::FillWait;
 use larder_command::dispatch::blocking::{self, ParkedCommand};

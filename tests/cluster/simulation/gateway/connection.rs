@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use larder::hub::Hub;
-use larder::net::transport::AsyncSocket;
 use larder::server::simulated;
+use larder::socket::transport::AsyncSocket;
 use tokio::io::{AsyncReadExt, AsyncWrite, DuplexStream, duplex};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{LocalSet, spawn_local};

@@ -1,0 +1,72 @@
+//! Proposes the place of a database: at its first use, and for `CLUSTER MOVE-DATABASE`.
+
+use std::sync::Arc;
+
+use crate::node::Node;
+use crate::table_client::SubmitError;
+use larder_base::slot::Slot;
+use larder_cluster_rules::databases::first_placement;
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::slot_table::{ChangeError, TableChange};
+use larder_hub::cluster::AdminError;
+
+/// Proposals for one database. Each of the other databases, or a change of the members, may make
+/// one outdated.
+const ATTEMPTS_MAX: usize = 20;
+
+/// Places the databases for which commands wait. These commands repeat their request until their
+/// time is over.
+pub(crate) async fn place_requested(node: Arc<Node>) {
+    loop {
+        for slot in node.hub().cluster.requested_placements().await.iter() {
+            if let Err(error) = place(&node, slot, None).await {
+                let db = node.hub().keyspace.spread().database_of(slot);
+                tracing::debug!("cannot place database {db} yet: {error}");
+            }
+        }
+    }
+}
+
+/// Makes a member the target of a database. An unused database is placed there.
+pub(crate) async fn move_to(node: &Node, slot: Slot, to: NodeId) -> Result<(), AdminError> {
+    place(node, slot, Some(to)).await?;
+    match node
+        .tables()
+        .submit(TableChange::MoveDatabase {
+            slot: slot.number(),
+            to,
+        })
+        .await
+    {
+        Ok(version) => node.tables().wait_for_version(version).await,
+        Err(SubmitError::Rejected(ChangeError::NoChange)) => {}
+        Err(error) => return Err(error.into()),
+    }
+    Ok(())
+}
+
+/// Places a database unless it has been used. After a success, this node's table lists it.
+async fn place(node: &Node, slot: Slot, wanted: Option<NodeId>) -> Result<(), AdminError> {
+    for _ in 0..ATTEMPTS_MAX {
+        let table = node.ownership().table();
+        if !table.is_unused_database(slot) {
+            return Ok(());
+        }
+        let new = first_placement(&table, slot, wanted)
+            .ok_or(AdminError::Rejected(ChangeError::NoTarget))?;
+        let owner = new.owner;
+        match node.tables().submit(TableChange::PlaceDatabase(new)).await {
+            Ok(version) => {
+                let name = table.member(owner).map_or("", |member| &member.name);
+                tracing::info!(
+                    "placed database {} on {name}",
+                    table.spread.database_of(slot)
+                );
+                node.tables().wait_for_version(version).await;
+            }
+            Err(SubmitError::Rejected(_)) => node.tables().refresh().await,
+            Err(SubmitError::NoLeader) => return Err(AdminError::NoLeader),
+        }
+    }
+    Err(AdminError::Rejected(ChangeError::Outdated))
+}
