@@ -37,7 +37,7 @@ pub const READ_BYTES: usize = 128 * 1024;
 /// A connection's own input buffer grows if less than this is free before a read.
 pub const READ_MIN_BYTES: usize = 4 * 1024;
 /// Execution time after which a connection yields to others. It may be exceeded by the requests of
-/// one prefetch batch. [`YIELD_AFTER_REQUESTS`] simple requests take less.
+/// one prefetch batch. Simple requests reach the bound on their number first.
 pub const YIELD_AFTER_NS: u64 = 250_000;
 /// Reads of one connection before its worker serves others.
 pub const YIELD_AFTER_READS: usize = 8;

@@ -280,7 +280,7 @@ impl Output {
     }
 
     /// Removes the first `sent` pending bytes. Frees capacity beyond
-    /// [`REPLY_RETAINED_BYTES`](crate::limits::REPLY_RETAINED_BYTES) once all output is sent.
+    /// [`REPLY_RETAINED_BYTES`] once all output is sent.
     ///
     /// # Panics
     /// If fewer bytes are pending.

@@ -178,7 +178,8 @@ fn a_large_list_or_hash_is_measured_by_a_part_of_it() {
         wait_until_compressed(&mut client, 6 * KEYS);
 
         let output = estimate(&[&url(redis.address())]);
-        let true_bytes = client.line("MEMORY USAGE order:0").integer();
+        let true_bytes = client.line("MEMORY USAGE order:0").integer() as usize
+            + count(&mut client, "compression_dictionary_bytes");
         let ratio = estimated_bytes(&output) / true_bytes as f64;
         assert!(
             (0.85..1.15).contains(&ratio),

@@ -263,7 +263,8 @@ fn unknown(span: &str) -> Option<&'static str> {
     }
     let is_of_redis = parameters::effect(span, "") != Effect::Unchanged;
     let is_known = !span.contains('-') || param::find(span).is_some() || is_of_redis;
-    (!is_known && !NO_PARAMETERS.contains(&span)).then_some("no parameter")
+    let is_crate = in_repository(&format!("src/{span}/Cargo.toml")).exists();
+    (!is_known && !is_crate && !NO_PARAMETERS.contains(&span)).then_some("no parameter")
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Reply writer of a connection, for RESP2 and RESP3.
 //!
 //! Small replies are copied into one reusable buffer, without an allocation in the steady state.
-//! Values of at least [`SHARED_REPLY_MIN`](larder_base::limits::SHARED_REPLY_MIN) bytes are shared
+//! Values of at least [`SHARED_REPLY_MIN`] bytes are shared
 //! instead of copied. Pending output is read as slices for a vectored write, and removed by
 //! [`Reply::advance`].
 //!

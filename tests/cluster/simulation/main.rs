@@ -82,6 +82,7 @@ use std::thread;
 use std::time::Duration;
 
 use larder::base::clock::millis;
+use larder::base::clock::system_boot_time;
 use larder::base::rng::Rng;
 use larder::base::slot::SLOT_COUNT;
 use larder::cache_policy::memory_budget::COPY_WAIT;
@@ -799,5 +800,14 @@ fn main() -> ExitCode {
         })
     };
     trials.extend(SCRIPTS.iter().map(trial_of));
-    process::with_running_clock(|| libtest_mimic::run(&Arguments::from_args(), trials)).exit_code()
+
+    // mad-turmoil stops the harness's clock. On Linux, this one bypasses the C library.
+    let began = system_boot_time();
+    let arguments = Arguments::from_args();
+    let conclusion = libtest_mimic::run(&arguments, trials);
+    if !arguments.list {
+        let seconds = system_boot_time().since(began).as_secs_f64();
+        println!("The simulations took {seconds:.2}s. The time above is from a stopped clock.\n");
+    }
+    conclusion.exit_code()
 }

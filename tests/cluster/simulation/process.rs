@@ -3,8 +3,8 @@
 //! Libraries draw random numbers through the C library's `getrandom`: for the order of hash maps,
 //! the peers of gossip, and the branches of `select!`. mad-turmoil replaces that function by a
 //! seeded generator. A new process has no counters from other simulations. A new thread draws its
-//! keys for hash maps after the seed is set. mad-turmoil also stops the clocks of the whole
-//! program, so this code must not wait for them.
+//! keys for hash maps after the seed is set. mad-turmoil also stops the clocks, so that this code
+//! must not wait for them.
 //!
 //! ahash also mixes addresses into its keys, and those differ between processes. So it gets a
 //! counter instead.
@@ -14,22 +14,15 @@ use std::panic::resume_unwind;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
-use std::time::Duration;
 
 use ahash::random_state::{RandomSource, set_random_source};
-use larder::base::clock::system_boot_time;
-use mad_turmoil::time::SimClocksGuard;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tokio::runtime::Builder;
-use tokio::time::advance;
 
 /// The variable with the name of the simulation.
 const NAME: &str = "LARDER_SIM_ALONE";
 /// The variable with its seed.
 const SEED: &str = "LARDER_SIM_ALONE_SEED";
-/// The resolution of the clock in [`with_running_clock`].
-const TICK: Duration = Duration::from_millis(10);
 
 /// The name and seed of this process's simulation. `None` in the process that starts the others.
 pub fn own() -> Option<(String, u64)> {
@@ -55,34 +48,6 @@ pub fn play(seed: u64, simulation: impl FnOnce() + Send) {
             .join()
             .unwrap_or_else(|panic| resume_unwind(panic))
     });
-}
-
-/// Runs `tests` with a clock that follows the real time, so that the harness can report their
-/// duration. This is only for the process that starts the simulations.
-///
-/// mad-turmoil cannot give the real clock back. It can only show that of a paused tokio runtime, so
-/// a thread advances such a clock.
-pub fn with_running_clock<T>(tests: impl FnOnce() -> T) -> T {
-    let runtime = Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .build()
-        .expect("a runtime");
-    let handle = runtime.handle().clone();
-    thread::spawn(move || {
-        let mut last = system_boot_time();
-        loop {
-            thread::sleep(TICK);
-            // On Linux, this reading bypasses the C library. On macOS it stands still, too.
-            let now = system_boot_time();
-            runtime.block_on(advance(now.since(last).max(TICK)));
-            last = now;
-        }
-    });
-
-    let _entered = handle.enter();
-    let _clocks = SimClocksGuard::init();
-    tests()
 }
 
 fn process(name: &str, seed: u64) -> Command {

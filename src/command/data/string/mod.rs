@@ -1,7 +1,7 @@
 //! Strings: commands on string values.
 //!
 //! - [`read`]: GET, STRLEN, GETRANGE, SUBSTR
-//! - [`write`]: SET and its older variants, GETEX, GETDEL
+//! - [`write`](mod@write): SET and its older variants, GETEX, GETDEL
 //! - `set_options`: the options of SET and GETEX
 //! - [`multi`]: MGET, MSET, MSETNX, MSETEX
 //! - [`compare`]: DELEX, DELIFEQ, DIGEST
