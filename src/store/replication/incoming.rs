@@ -420,14 +420,19 @@ impl IncomingSlots {
             };
             self.check_incoming(slot)?;
             checkpoint.wall_ms = self.local_ms(checkpoint.wall_ms);
-            keyspace.with_slot(slot, |db, local| {
-                if !db.observers.is_hidden(local) {
-                    return Err(ApplyError::UnexpectedSlot(slot));
-                }
-                db.has_changed = true;
-                db.begin_journals().add_checkpoint(local, checkpoint, trims);
-                Ok(())
-            })?;
+
+            // A slow command may take the lock between two checkpoints.
+            let shard = keyspace.shard_map().shard_of(slot);
+            let Some(mut guard) = keyspace.try_lock_for(shard, BACKGROUND_LOCK_WAIT) else {
+                break;
+            };
+            let db = guard.db(ONLY_DB);
+            let local = keyspace.shard_map().slot_in_shard(slot);
+            if !db.observers.is_hidden(local) {
+                return Err(ApplyError::UnexpectedSlot(slot));
+            }
+            db.has_changed = true;
+            db.begin_journals().add_checkpoint(local, checkpoint, trims);
             done += length;
         }
         Ok(done)

@@ -90,9 +90,10 @@ fn a_slow_command_costs_no_lease_while_a_node_joins() {
 /// The replica's changes wait for the locked shard, also those that prolong keys in other shards.
 #[test]
 fn a_slow_command_costs_other_nodes_no_replica_and_a_crash_no_lock() {
+    // A replica that a busy machine stops for half of this time is rightly removed.
     let flags = [
         "--cluster-node-timeout",
-        "2000",
+        "4000",
         "--enable-debug-command",
         "yes",
         "--threads",

@@ -8,7 +8,9 @@ mod random;
 pub(crate) mod writes;
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::Duration;
 
 use crate::compression::Mode;
 use crate::db::{Db, ExpiryUpdate, NewString};
@@ -21,6 +23,7 @@ use crate::key::ShardMap;
 use crate::keyspace::Keyspace;
 use crate::replication::export::SlotExport;
 use crate::replication::incoming::{ApplyError, IncomingSlots};
+use crate::replication::journal::Checkpoint;
 use crate::replication::record::{BodyKind, Record, RecordError};
 use crate::replication::send_buffer::SLICE_BYTES;
 use crate::replication::send_buffer::SendBuffer;
@@ -32,6 +35,8 @@ use larder_base::slot::{Slot, slot_of};
 use larder_cache_policy::eviction_policy::Policy;
 
 pub(crate) const START_MS: u64 = 1_800_000_000_000;
+/// A call that takes longer has hung.
+const HANG: Duration = Duration::from_secs(30);
 /// Hash tags of migrating keys.
 pub(crate) const MIGRATING: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];
 /// Hash tag of the target's own keys.
@@ -567,4 +572,33 @@ fn a_hidden_slot_is_silent_and_keeps_its_counts() {
         None
     );
     assert!(handles.is_empty());
+}
+
+/// The thread that applies them serves the streams of all primaries.
+#[test]
+fn checkpoints_do_not_wait_for_a_slow_command() {
+    let target = keyspace(2, Policy::AllkeysLru, 1);
+    let slot = migrating_slots()[0];
+    let mut incoming = IncomingSlots::begin(&target, &[slot]);
+    let mut records = Vec::new();
+    let checkpoint = Record::Checkpoint {
+        slot,
+        checkpoint: Checkpoint {
+            id: 1,
+            wall_ms: START_MS,
+        },
+        trims: false,
+    };
+    checkpoint.encode_into(&mut records);
+
+    let (report, result) = mpsc::channel();
+    thread::scope(|scope| {
+        let _command = target.lock(target.shard_map().shard_of(slot));
+        scope.spawn(|| report.send(incoming.apply(&target, &records, START_MS)));
+        assert_eq!(result.recv_timeout(HANG), Ok(Ok(0)));
+    });
+    assert_eq!(
+        incoming.apply(&target, &records, START_MS),
+        Ok(records.len())
+    );
 }
