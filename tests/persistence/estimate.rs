@@ -189,6 +189,23 @@ fn a_large_list_or_hash_is_measured_by_a_part_of_it() {
     }
 }
 
+/// A document store keeps a short record for each document in a second hash.
+#[test]
+fn long_documents_count_beside_many_short_records() {
+    let Some(redis) = Server::start_redis(&[]) else {
+        return;
+    };
+    let mut client = redis.connect();
+    for number in 0..1_200 {
+        let field = number.to_string();
+        client.cmd(&["HSET", "documents", &field, &long_page(number, 10_000)]);
+        client.cmd(&["HSET", "records", &field, &noise(number, 80)]);
+    }
+
+    let output = estimate(&[&url(redis.address())]);
+    assert!(estimated_bytes(&output) < 6e6, "{}", output.all());
+}
+
 #[test]
 fn the_keys_of_an_old_file_count_although_they_have_expired() {
     let dir = TempDir::new().expect("a directory");

@@ -205,8 +205,11 @@ impl Sample {
     fn draw_from(&mut self, collection: &dyn Compressible, key: DrawnKey, rng: &mut Rng) {
         let draws = (0..DRAWS_PER_STEP).filter_map(|_| collection.random_element(rng));
         let drawn = self.add_elements(key, draws);
-        self.draws += drawn.elements;
-        self.drawn_bytes += drawn.stored_bytes;
+
+        // Long elements end a step early. It counts in full all the same, because the collections
+        // get their steps in proportion to their elements.
+        self.draws += DRAWS_PER_STEP as u64;
+        self.drawn_bytes += drawn.stored_bytes * DRAWS_PER_STEP as u64 / drawn.elements.max(1);
     }
 
     /// Adds elements with their numbers, until they have the bytes of a step.
