@@ -19,9 +19,9 @@ use ahash::RandomState;
 
 /// Memory of a fill lease beyond the bytes of its key, with the slack of the maps.
 const FILL_LEASE_BYTES: usize = 320;
-/// A share may have this part of the table's memory even if the others leave none.
-const SHARE_PARTS_MAX: usize = 16;
-/// The oldest fill leases of a full share among which a connection looks for one of its own to give
+/// A group may have this part of the table's memory even if the others leave none.
+const GROUP_PARTS_MAX: usize = 16;
+/// The oldest fill leases of a full group among which a connection looks for one of its own to give
 /// up.
 const SEARCHED_FILL_LEASES_MAX: usize = 64;
 /// Purged tags that a table remembers. Fills with tags are refused if their fill lease is older
@@ -29,7 +29,7 @@ const SEARCHED_FILL_LEASES_MAX: usize = 64;
 const PURGED_TAGS_MAX: usize = 4096;
 /// Time for which a fill lease without a fill is remembered after its end.
 const UNFILLED_MEMORY_MS: u64 = 10_000;
-/// Fill leases of a share that one slice of maintenance removes.
+/// Fill leases of a group that one slice of maintenance removes.
 const FORGOTTEN_PER_SLICE: usize = 64;
 
 /// The connection of a client, also if it ends at the gateway of another node.
@@ -144,7 +144,7 @@ impl FillLease {
 
     /// Whether a write without a token is a fill.
     pub fn accepts_unconditional_fill(&self, now_ms: u64) -> bool {
-        !self.share().has_tokens
+        !self.group().has_tokens
             && self.state != FillLeaseState::Ended
             && self.last_load.lasts(now_ms)
     }
@@ -169,8 +169,8 @@ impl FillLease {
         .lasts(now_ms)
     }
 
-    fn share(&self) -> ShareId {
-        ShareId {
+    fn group(&self) -> LeaseGroupId {
+        LeaseGroupId {
             user: self.terms.user,
             has_tokens: matches!(self.terms.grant, Grant::Token(_)),
         }
@@ -179,13 +179,13 @@ impl FillLease {
 
 /// The fill leases that may displace each other: those of one user, either with a token or without.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct ShareId {
+struct LeaseGroupId {
     user: u64,
     has_tokens: bool,
 }
 
 #[derive(Debug, Default)]
-struct Share {
+struct LeaseGroup {
     by_serial: BTreeMap<u64, Arc<[u8]>>,
     bytes: usize,
 }
@@ -202,9 +202,9 @@ struct PurgedTag {
 #[derive(Debug, Default)]
 pub(super) struct FillLeases {
     by_key: HashMap<Arc<[u8]>, FillLease, RandomState>,
-    /// No share is empty.
-    shares: BTreeMap<ShareId, Share>,
-    /// Memory of all shares.
+    /// No group is empty.
+    groups: BTreeMap<LeaseGroupId, LeaseGroup>,
+    /// Memory of all groups.
     bytes: usize,
     last_serial: u64,
     /// Oldest first. The tags of a value are unknown until its fill, so a purge cannot find the
@@ -241,8 +241,8 @@ impl FillLeases {
 
     /// Opens a fill lease, which replaces the last one of the key.
     ///
-    /// A share may have as much memory as is still free of `bytes_max`, so a flood leaves half of
-    /// it to others. Beyond that, a new fill lease displaces old ones of its own share, and never
+    /// A group may have as much memory as is still free of `bytes_max`, so a flood leaves half of
+    /// it to others. Beyond that, a new fill lease displaces old ones of its own group, and never
     /// those of another.
     pub(super) fn open(
         &mut self,
@@ -266,9 +266,9 @@ impl FillLeases {
             self.remove(&displaced);
         }
         let key = Arc::<[u8]>::from(key);
-        let share = self.shares.entry(fill_lease.share()).or_default();
-        share.by_serial.insert(fill_lease.serial, Arc::clone(&key));
-        share.bytes += FILL_LEASE_BYTES + key.len();
+        let group = self.groups.entry(fill_lease.group()).or_default();
+        group.by_serial.insert(fill_lease.serial, Arc::clone(&key));
+        group.bytes += FILL_LEASE_BYTES + key.len();
         self.bytes += FILL_LEASE_BYTES + key.len();
         self.by_key.entry(key).or_insert(fill_lease)
     }
@@ -277,19 +277,19 @@ impl FillLeases {
     fn displaced_by(&self, new: &FillLease, bytes_max: usize) -> Option<Arc<[u8]>> {
         let allowed_bytes = bytes_max
             .saturating_sub(self.bytes)
-            .max(bytes_max / SHARE_PARTS_MAX);
-        let share = self
-            .shares
-            .get(&new.share())
-            .filter(|share| share.bytes >= allowed_bytes)?;
+            .max(bytes_max / GROUP_PARTS_MAX);
+        let group = self
+            .groups
+            .get(&new.group())
+            .filter(|group| group.bytes >= allowed_bytes)?;
         // Many applications have only one user, so a connection that floods the table pays for that
         // itself.
-        let mut oldest = share.by_serial.values().take(SEARCHED_FILL_LEASES_MAX);
+        let mut oldest = group.by_serial.values().take(SEARCHED_FILL_LEASES_MAX);
         let own = oldest.find(|key| {
             self.get(key)
                 .is_some_and(|old| old.terms.holder == new.terms.holder)
         });
-        own.or(share.by_serial.values().next()).cloned()
+        own.or(group.by_serial.values().next()).cloned()
     }
 
     /// Removes some of the fill leases that no longer matter. Returns whether there may be more.
@@ -299,9 +299,9 @@ impl FillLeases {
                 .is_some_and(|fill_lease| !fill_lease.is_remembered(now_ms))
         };
         let mut forgotten = Vec::new();
-        for share in self.shares.values() {
+        for group in self.groups.values() {
             forgotten.extend(
-                share
+                group
                     .by_serial
                     .values()
                     .take(FORGOTTEN_PER_SLICE)
@@ -372,14 +372,14 @@ impl FillLeases {
         let Some(fill_lease) = self.by_key.remove(key) else {
             return;
         };
-        let Some(share) = self.shares.get_mut(&fill_lease.share()) else {
+        let Some(group) = self.groups.get_mut(&fill_lease.group()) else {
             return;
         };
-        share.by_serial.remove(&fill_lease.serial);
-        share.bytes -= FILL_LEASE_BYTES + key.len();
+        group.by_serial.remove(&fill_lease.serial);
+        group.bytes -= FILL_LEASE_BYTES + key.len();
         self.bytes -= FILL_LEASE_BYTES + key.len();
-        if share.by_serial.is_empty() {
-            self.shares.remove(&fill_lease.share());
+        if group.by_serial.is_empty() {
+            self.groups.remove(&fill_lease.group());
         }
     }
 }
