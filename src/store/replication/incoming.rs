@@ -7,6 +7,9 @@
 //! entry and one large collection at a time are assembled outside all locks. Other entries may
 //! arrive between the parts of a collection.
 //!
+//! No call waits for a slow command, because its thread serves other primaries, too. If a shard
+//! stays locked, the caller offers the same record again later.
+//!
 //! Records name their keys, but not their database. The caller knows it from the slots of the copy
 //! or of the atomic batch.
 
@@ -131,6 +134,8 @@ struct PartialCollection {
     key: Box<[u8]>,
     value: Value,
     arrival: Arrival,
+    /// It has its last part, but its shard was locked.
+    is_complete: bool,
 }
 
 /// An entry of which some parts have arrived.
@@ -170,15 +175,15 @@ impl PartialEntry {
         })
     }
 
-    /// Appends a part; false if it is longer than the missing bytes.
-    fn append(&mut self, part: &[u8]) -> bool {
+    /// Appends a part. Fails if it is longer than the missing bytes.
+    fn append(&mut self, part: &[u8]) -> Result<(), ApplyError> {
         let (of_key, of_value) = part.split_at(part.len().min(self.key_bytes - self.key.len()));
         if of_value.len() > self.value_bytes - self.value.len() {
-            return false;
+            return Err(ApplyError::OutOfSequence);
         }
         self.key.extend_from_slice(of_key);
         self.value.extend_from_slice(of_value);
-        true
+        Ok(())
     }
 
     /// Whether the next part completes an entry that takes long to decode. A string needs no
@@ -319,7 +324,8 @@ impl IncomingSlots {
     }
 
     /// Applies records from the start of `records` and returns their length. Call it again with the
-    /// rest. A length of 0 means that the first record needs another call.
+    /// rest. A length of 0 means that the first record needs another call, for example because its
+    /// shard is locked.
     pub fn apply(
         &mut self,
         keyspace: &Keyspace,
@@ -330,14 +336,13 @@ impl IncomingSlots {
         // The parts of an entry are consecutive, so any other record ends an unfinished one.
         let unfinished = self.partial_entry.take();
 
-        match record {
+        let is_applied = match record {
             Record::Entry {
                 meta, key, value, ..
             } if !meta.body.is_whole() => {
                 let key = self.key(keyspace, key);
                 let meta = self.localized(meta);
-                self.append_elements(keyspace, &key, meta, value, now_ms)?;
-                Ok(length)
+                self.append_elements(keyspace, &key, meta, value, now_ms)?
             }
             Record::Entry { .. }
             | Record::Absent { .. }
@@ -346,26 +351,17 @@ impl IncomingSlots {
             | Record::Access { .. } => {
                 let dictionary = self.dictionary.clone();
                 let batch = self.decode_batch(keyspace, records, dictionary.as_ref())?;
-                self.apply_batch(keyspace, batch, now_ms)
+                return self.apply_batch(keyspace, batch, now_ms);
             }
-            Record::Checkpoint { .. } => self.apply_checkpoints(keyspace, records),
+            Record::Checkpoint { .. } => return self.apply_checkpoints(keyspace, records),
             Record::Clear { slot } => {
                 let shard_map = self.shard_map(keyspace);
-                if self
-                    .partial_collection
-                    .as_ref()
-                    .is_some_and(|partial| shard_map.slot_of(&partial.key) == slot)
-                {
-                    self.partial_collection = None;
-                }
+                self.partial_collection
+                    .take_if(|partial| shard_map.slot_of(&partial.key) == slot);
 
-                self.check_hidden(keyspace, slot)?;
                 // A purge is bounded, so a large slot takes several calls with the same record.
-                Ok(if keyspace.purge_slot(slot, PURGED_PER_STEP) {
-                    length
-                } else {
-                    0
-                })
+                self.lock_hidden(keyspace, slot)?
+                    .is_some_and(|shard| shard.purge_slot(slot, PURGED_PER_STEP))
             }
             Record::FirstPart {
                 meta,
@@ -375,32 +371,34 @@ impl IncomingSlots {
                 value_bytes,
                 part,
             } => {
-                self.check_hidden(keyspace, slot)?;
+                if self.lock_hidden(keyspace, slot)?.is_none() {
+                    return Ok(0);
+                }
                 self.make_room(
                     keyspace,
                     keyspace.shard_map().shard_of(slot),
                     key_bytes.saturating_add(value_bytes),
                 )?;
 
-                let entry = PartialEntry::new(
+                let mut entry = PartialEntry::new(
                     self.localized(meta),
                     attributes,
                     slot,
                     [key_bytes, value_bytes],
                 )?;
-                self.append_part(keyspace, entry, part, now_ms)?;
-                Ok(length)
+                entry.append(part)?;
+                self.store_or_keep(keyspace, entry, now_ms)?
             }
             Record::Part { part } => {
-                self.append_part(
-                    keyspace,
-                    unfinished.ok_or(ApplyError::OutOfSequence)?,
-                    part,
-                    now_ms,
-                )?;
-                Ok(length)
+                let mut entry = unfinished.ok_or(ApplyError::OutOfSequence)?;
+                // An entry that is complete has found its shard locked, and has this part already.
+                if !entry.is_complete() {
+                    entry.append(part)?;
+                }
+                self.store_or_keep(keyspace, entry, now_ms)?
             }
-        }
+        };
+        Ok(if is_applied { length } else { 0 })
     }
 
     /// Applies checkpoints from the start of `records`, and returns their length.
@@ -418,19 +416,14 @@ impl IncomingSlots {
             else {
                 break;
             };
-            self.check_incoming(slot)?;
             checkpoint.wall_ms = self.local_ms(checkpoint.wall_ms);
 
             // A slow command may take the lock between two checkpoints.
-            let shard = keyspace.shard_map().shard_of(slot);
-            let Some(mut guard) = keyspace.try_lock_for(shard, BACKGROUND_LOCK_WAIT) else {
+            let Some(mut guard) = self.lock_hidden(keyspace, slot)? else {
                 break;
             };
             let db = guard.db(ONLY_DB);
             let local = keyspace.shard_map().slot_in_shard(slot);
-            if !db.observers.is_hidden(local) {
-                return Err(ApplyError::UnexpectedSlot(slot));
-            }
             db.has_changed = true;
             db.begin_journals().add_checkpoint(local, checkpoint, trims);
             done += length;
@@ -474,17 +467,25 @@ impl IncomingSlots {
         }
     }
 
-    fn check_hidden(&self, keyspace: &Keyspace, slot: Slot) -> Result<(), ApplyError> {
+    /// Locks the shard of a slot; `None` if a slow command holds it. Fails unless the slot is
+    /// incoming and hidden.
+    fn lock_hidden<'a>(
+        &self,
+        keyspace: &'a Keyspace,
+        slot: Slot,
+    ) -> Result<Option<ShardGuard<'a>>, ApplyError> {
+        self.check_incoming(slot)?;
+        let number = keyspace.shard_map().shard_of(slot);
+        let Some(mut shard) = keyspace.try_lock_for(number, BACKGROUND_LOCK_WAIT) else {
+            return Ok(None);
+        };
+
         let local = keyspace.shard_map().slot_in_shard(slot);
-        let mut shard = keyspace.lock(keyspace.shard_map().shard_of(slot));
-        let hidden = shard
-            .existing_db_mut(ONLY_DB)
-            .is_some_and(|db| db.observers.is_hidden(local));
-        if hidden {
-            self.check_incoming(slot)
-        } else {
-            Err(ApplyError::UnexpectedSlot(slot))
+        let db = shard.existing_db_mut(ONLY_DB);
+        if !db.is_some_and(|db| db.observers.is_hidden(local)) {
+            return Err(ApplyError::UnexpectedSlot(slot));
         }
+        Ok(Some(shard))
     }
 
     /// Fails unless the slot is hidden. The node may have become its owner since the record was
@@ -507,69 +508,77 @@ impl IncomingSlots {
         Ok(())
     }
 
-    /// Appends a part, and stores the entry once it is complete.
-    fn append_part(
+    /// Stores a split entry if it is complete, and otherwise keeps it for its next part. Returns
+    /// false, and keeps it too, if its shard is locked.
+    fn store_or_keep(
         &mut self,
         keyspace: &Keyspace,
         mut entry: PartialEntry,
-        part: &[u8],
         now_ms: u64,
-    ) -> Result<(), ApplyError> {
-        if !entry.append(part) {
-            return Err(ApplyError::OutOfSequence);
+    ) -> Result<bool, ApplyError> {
+        let is_complete = entry.is_complete();
+        if is_complete && self.store_assembled(keyspace, &mut entry, now_ms)? {
+            return Ok(true);
         }
-        if !entry.is_complete() {
-            self.partial_entry = Some(entry);
-            return Ok(());
-        }
+        self.partial_entry = Some(entry);
+        Ok(!is_complete)
+    }
 
-        let PartialEntry {
-            meta,
-            attributes,
-            slot,
-            key,
-            value,
-            ..
-        } = entry;
-        let key = self.key(keyspace, &key);
-        if key.slot != slot {
+    /// Returns false, and leaves the entry as it is, if its shard is locked.
+    fn store_assembled(
+        &mut self,
+        keyspace: &Keyspace,
+        entry: &mut PartialEntry,
+        now_ms: u64,
+    ) -> Result<bool, ApplyError> {
+        let meta = entry.meta;
+        let key = self.key(keyspace, &entry.key);
+        if key.slot != entry.slot {
             return Err(ApplyError::OutOfSequence);
         }
 
         if !meta.body.is_whole() {
-            return self.append_elements(keyspace, &key, meta, &value, now_ms);
+            return self.append_elements(keyspace, &key, meta, &entry.value, now_ms);
         }
 
         self.discard_parts(&key);
         self.make_room(
             keyspace,
             key.shard,
-            key.bytes.len() + value.len() + ENTRY_OVERHEAD_BYTES,
+            key.bytes.len() + entry.value.len() + ENTRY_OVERHEAD_BYTES,
         )?;
 
         // Decoding a million members takes a third of a second, so it happens outside the lock.
         let dictionary = self.dictionary.clone();
-        let value = match meta.body {
-            // A string takes over the buffer.
-            BodyKind::String => NewValue::Decoded(Value::Str(value.into())),
-            body => self.decode_value(body, &value, dictionary.as_ref())?,
+        let decoded = match meta.body {
+            BodyKind::String => None,
+            body => Some(self.decode_value(body, &entry.value, dictionary.as_ref())?),
         };
-        let entry = IncomingEntry {
+
+        let Some(mut shard) = self.lock_hidden(keyspace, key.slot)? else {
+            return Ok(false);
+        };
+        let value = match decoded {
+            Some(value) => value,
+            // A string takes over the buffer.
+            None => NewValue::Decoded(Value::Str(std::mem::take(&mut entry.value).into())),
+        };
+        let incoming = IncomingEntry {
             meta,
-            attributes: attributes.as_attributes(),
+            attributes: entry.attributes.as_attributes(),
             value,
         };
 
-        let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
         self.hidden_key(shard.db(ONLY_DB), &key)?
-            .put(Some(entry), now_ms)?;
+            .put(Some(incoming), now_ms)?;
         self.release(shard);
-        Ok(())
+        Ok(true)
     }
 
     /// Appends a part of a large collection, and stores the collection once it is complete. A
-    /// record of changed elements updates the collection wherever it is.
+    /// record of changed elements updates the collection wherever it is. Returns false if the shard
+    /// is locked.
     fn append_elements(
         &mut self,
         keyspace: &Keyspace,
@@ -577,7 +586,7 @@ impl IncomingSlots {
         meta: EntryMeta,
         part: &[u8],
         now_ms: u64,
-    ) -> Result<(), ApplyError> {
+    ) -> Result<bool, ApplyError> {
         self.check_incoming(key.slot)?;
         let BodyKind::PartOf { is_first, is_last } = meta.body else {
             return self.apply_delta(keyspace, key, meta, part, now_ms);
@@ -587,10 +596,32 @@ impl IncomingSlots {
             .partial_collection
             .take()
             .filter(|partial| !is_first && *partial.key == *key.bytes);
-        if earlier.is_none() && !is_first {
-            return Err(ApplyError::OutOfSequence);
-        }
+        let mut partial = match earlier {
+            None if !is_first => return Err(ApplyError::OutOfSequence),
+            Some(partial) if partial.is_complete => partial,
+            earlier => self.grow_collection(keyspace, key, earlier, part)?,
+        };
+        partial.is_complete = is_last;
 
+        if is_last && let Some(mut shard) = self.lock_hidden(keyspace, key.slot)? {
+            self.entries += 1;
+            self.hidden_key(shard.db(ONLY_DB), key)?
+                .put(non_empty_collection(meta, partial.value), now_ms)?;
+            self.release(shard);
+            return Ok(true);
+        }
+        self.partial_collection = Some(partial);
+        Ok(!is_last)
+    }
+
+    /// Adds a part to the earlier ones of a collection, and makes room for all of them.
+    fn grow_collection(
+        &self,
+        keyspace: &Keyspace,
+        key: &Key<'_>,
+        earlier: Option<PartialCollection>,
+        part: &[u8],
+    ) -> Result<PartialCollection, ApplyError> {
         let (earlier, arrival) = earlier
             .map(|partial| (partial.value, partial.arrival))
             .unzip();
@@ -599,6 +630,7 @@ impl IncomingSlots {
             key: key.bytes.into(),
             value: value.ok_or(RecordError::Unknown)?,
             arrival: arrival.unwrap_or_default(),
+            is_complete: false,
         };
         if let Some(collection) = partial.value.compressible_mut() {
             let arriving = ArrivingKey {
@@ -615,29 +647,13 @@ impl IncomingSlots {
             key.shard,
             key.bytes.len() + partial.value.heap_bytes() + ENTRY_OVERHEAD_BYTES,
         )?;
-
-        if !is_last {
-            self.partial_collection = Some(partial);
-            return Ok(());
-        }
-
-        let mut shard = keyspace.lock(key.shard);
-        self.entries += 1;
-        self.hidden_key(shard.db(ONLY_DB), key)?
-            .put(non_empty_collection(meta, partial.value), now_ms)?;
-        self.release(shard);
-        Ok(())
+        Ok(partial)
     }
 
     /// Drops the parts of a key that now arrives whole.
     fn discard_parts(&mut self, key: &Key<'_>) {
-        if self
-            .partial_collection
-            .as_ref()
-            .is_some_and(|partial| *partial.key == *key.bytes)
-        {
-            self.partial_collection = None;
-        }
+        self.partial_collection
+            .take_if(|partial| *partial.key == *key.bytes);
     }
 
     /// Takes the keys that the source must resend as a whole, once for each change that could not
@@ -646,6 +662,7 @@ impl IncomingSlots {
         std::mem::take(&mut self.lost_keys)
     }
 
+    /// Returns false, and changes nothing, if the shard is locked.
     fn apply_delta(
         &mut self,
         keyspace: &Keyspace,
@@ -653,7 +670,7 @@ impl IncomingSlots {
         meta: EntryMeta,
         changes: &[u8],
         now_ms: u64,
-    ) -> Result<(), ApplyError> {
+    ) -> Result<bool, ApplyError> {
         let room = changes.len() + ENTRY_OVERHEAD_BYTES;
         let changes = CollectionDelta::decode(changes).map_err(|_| RecordError::Unknown)?;
         let apply = |incoming: &Self, value: &mut Value| {
@@ -670,11 +687,13 @@ impl IncomingSlots {
                 return Err(ApplyError::OutOfSequence);
             }
             self.partial_collection = Some(partial);
-            return Ok(());
+            return Ok(true);
         }
 
         self.make_room(keyspace, key.shard, room)?;
-        let mut shard = keyspace.lock(key.shard);
+        let Some(mut shard) = self.lock_hidden(keyspace, key.slot)? else {
+            return Ok(false);
+        };
         let taken = self.hidden_key(shard.db(ONLY_DB), key)?.take_value();
         // The lock stays taken: clients may read the copy, and must not see the entry without its
         // value.
@@ -694,7 +713,7 @@ impl IncomingSlots {
             self.note_lost(shard.db(ONLY_DB), key);
         }
         self.release(shard);
-        Ok(())
+        Ok(true)
     }
 
     /// Decodes short changes from the start of `records`, within the bounds and as long as they

@@ -71,6 +71,43 @@ impl<'a> SlotRole<'a> {
     }
 }
 
+impl ShardGuard<'_> {
+    /// Removes about `max` entries of a slot, at most [`PURGED_PER_STEP`], and releases the lock.
+    /// Returns whether the slot is empty. A large database is emptied at once, and its memory is
+    /// freed in the background.
+    pub fn purge_slot(mut self, slot: Slot, max: usize) -> bool {
+        let keyspace = self.keyspace;
+        let local = keyspace.shard_map().slot_in_shard(slot);
+        let entries = self.db(ONLY_DB).table.index.slot_len(local);
+        let mut purged = None;
+        if !slot.is_hash_slot() && entries > PURGED_PER_STEP {
+            purged = self.purge_database();
+        }
+        let is_empty = self.db(ONLY_DB).purge_slot(local, max.min(PURGED_PER_STEP));
+
+        drop(self);
+        if let Some(db) = purged {
+            keyspace.dropper.drop_db(db);
+        }
+        is_empty
+    }
+
+    /// Replaces the entries of a hidden database slot with none, in O(1), and returns them.
+    fn purge_database(&mut self) -> Option<Box<Db>> {
+        // A Redis that replicates this node knows no hidden keys, and must not see a flush.
+        let changed_keys = self
+            .db(ONLY_DB)
+            .observers
+            .get_mut()
+            .and_then(|all| all.changed_keys.take());
+        let purged = self.detach_db(ONLY_DB);
+        if changed_keys.is_some() {
+            self.db(ONLY_DB).observers.activate().changed_keys = changed_keys;
+        }
+        purged
+    }
+}
+
 impl Keyspace {
     /// Runs `with` under the lock of a slot's shard.
     pub fn with_slot<R>(&self, slot: Slot, with: impl FnOnce(&mut Db, LocalSlot) -> R) -> R {
@@ -135,35 +172,10 @@ impl Keyspace {
         bytes
     }
 
-    /// Removes about `max` entries of a slot, at most [`PURGED_PER_STEP`], under one hold of its
-    /// shard's lock. Returns whether the slot is empty. A large database is emptied at once, and
-    /// its memory is freed in the background.
+    /// Locks the shard of a slot for one step of [its purge](ShardGuard::purge_slot).
     pub fn purge_slot(&self, slot: Slot, max: usize) -> bool {
-        if !slot.is_hash_slot() && self.slot_len(slot) > PURGED_PER_STEP {
-            self.purge_database(slot);
-        }
-        self.with_slot(slot, |db, local| {
-            db.purge_slot(local, max.min(PURGED_PER_STEP))
-        })
-    }
-
-    /// Replaces the entries of a hidden database slot with none, in O(1).
-    fn purge_database(&self, slot: Slot) {
-        let mut shard = self.lock(self.shard_map().shard_of(slot));
-        // A Redis that replicates this node knows no hidden keys, and must not see a flush.
-        let changed_keys = shard
-            .db(ONLY_DB)
-            .observers
-            .get_mut()
-            .and_then(|all| all.changed_keys.take());
-        let purged = shard.detach_db(ONLY_DB);
-        if changed_keys.is_some() {
-            shard.db(ONLY_DB).observers.activate().changed_keys = changed_keys;
-        }
-        drop(shard);
-        if let Some(db) = purged {
-            self.dropper.drop_db(db);
-        }
+        self.lock(self.shard_map().shard_of(slot))
+            .purge_slot(slot, max)
     }
 
     /// Hides slots, each in O(1): their entries are neither counted nor listed.

@@ -1,9 +1,12 @@
 //! Migration of large collections in parts, during writes, removals and flushes.
 
 use std::cell::Cell;
+use std::sync::mpsc;
+use std::thread;
 
 use super::{
-    MIGRATING, START_MS, entries, flush, keyspace, migrating_slots, remove, send_all, set,
+    HANG, MIGRATING, START_MS, drain, entries, flush, keyspace, migrating_slots, remove, send_all,
+    set,
 };
 use crate::db::ExpiryUpdate;
 use crate::db::collections::EditOutcome;
@@ -12,7 +15,7 @@ use crate::keyspace::Keyspace;
 use crate::replication::export::SlotExport;
 use crate::replication::incoming::{ApplyError, IncomingSlots};
 use crate::replication::log::ATOMIC_BATCH_BYTES_MAX;
-use crate::replication::record::{BodyKind, EntryMeta, Record, RecordError};
+use crate::replication::record::{BodyKind, EntryMeta, PART_BYTES, Record, RecordError};
 use crate::replication::send_buffer::SendBuffer;
 use crate::tests::half_or_all;
 use crate::value::hash::Hash;
@@ -208,6 +211,54 @@ fn large_collections_are_sent_in_small_records() {
     assert_eq!(incoming.entries(), 305);
     assert!(entries(&source, &migrating_slots()) == entries(&target, &migrating_slots()));
     export.end(&source);
+}
+
+/// Offers each record twice: while a command holds all shards, and again after that command.
+fn deliver_between_commands(incoming: &mut IncomingSlots, target: &Keyspace, mut records: &[u8]) {
+    while !records.is_empty() {
+        let command = Vec::from_iter((0..target.shards()).map(|shard| target.lock(shard)));
+        let mut done = incoming.apply(target, records, START_MS).expect("records");
+        drop(command);
+
+        if done == 0 {
+            done = incoming.apply(target, records, START_MS).expect("records");
+        }
+        records = &records[done..];
+    }
+}
+
+/// The thread that applies the records serves the streams of all primaries.
+#[test]
+fn no_record_waits_for_a_slow_command() {
+    let (report, outcome) = mpsc::channel();
+    thread::spawn(move || {
+        let source = source();
+        let target = keyspace(2, Policy::AllkeysLru, 2);
+        let long = vec![b'x'; 3 * PART_BYTES];
+        set(&source, &name("long"), &long, ExpiryUpdate::Clear, START_MS);
+        let mut export = SlotExport::begin(&source, &migrating_slots()).expect("it is the first");
+        let mut incoming = IncomingSlots::begin(&target, &migrating_slots());
+
+        let long_member = |source: &Keyspace| add_member(source, &[b'm'; 2 * PART_BYTES]);
+        let changes: [fn(&Keyspace); 4] = [
+            |_| {},
+            |source| add_member(source, b"new"),
+            long_member,
+            flush,
+        ];
+        for change in changes {
+            change(&source);
+            let mut buffer = SendBuffer::default();
+            while export.scan_step(&source, START_MS, &mut buffer) {}
+            while export.dirty_keys_step(&source, START_MS, &mut buffer) > 0 {}
+
+            deliver_between_commands(&mut incoming, &target, &drain(&mut buffer));
+            assert!(entries(&source, &migrating_slots()) == entries(&target, &migrating_slots()));
+        }
+        export.end(&source);
+        report.send(incoming.take_lost_keys())
+    });
+    assert_eq!(outcome.recv_timeout(HANG), Ok(Vec::new()));
 }
 
 /// Hash fields are sent with absolute expirations, which the target must convert to its own clock.
