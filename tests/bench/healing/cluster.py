@@ -1,4 +1,4 @@
-"""Three full nodes of Larder, and the events that they go through."""
+"""Full nodes of Larder, and the events that they go through."""
 import contextlib
 import shutil
 import signal
@@ -9,7 +9,6 @@ from harness import MB, encode, reserve_port
 from measurement import ABSENCE_SECONDS, LoggedServer, Result, cpu_seconds, fields, measure_usual, ticks
 from traffic import SLOTS, Load, slot_owners
 
-NODES = 3
 # It ends the wait for a start that will never be complete.
 START_LIMIT_SECONDS = 1800
 # The keys are counted for this long after an event.
@@ -22,9 +21,9 @@ class Node(LoggedServer):
     def __init__(self, options, number, cluster_ports):
         self.gateway_port, self.client, self.is_paused = reserve_port(), None, False
         name = f"node-{number + 1}"
-        seeds = " ".join(f"127.0.0.1:{port}" for port in cluster_ports[:NODES])
+        seeds = " ".join(f"127.0.0.1:{port}" for port in cluster_ports[:options.nodes])
         flags = ["--node-name", name, "--threads", options.workers, "--gateway-port", self.gateway_port, "--cluster-port", cluster_ports[number]]
-        super().__init__(options, name, options.server, *flags, "--cluster-seeds", seeds, "--cluster-bootstrap-expect", NODES)
+        super().__init__(options, name, options.server, *flags, "--cluster-seeds", seeds, "--cluster-bootstrap-expect", options.nodes)
 
     def start_again(self):
         self.process = subprocess.Popen(self.process.args, stdout=subprocess.DEVNULL)
@@ -53,7 +52,7 @@ class Node(LoggedServer):
 class Cluster(contextlib.ExitStack):
     def start(self, options):
         self.options, self.nodes, self.members = options, [], []
-        self.cluster_ports = [reserve_port() for _ in range(NODES + 1)]
+        self.cluster_ports = [reserve_port() for _ in range(options.nodes + 1)]
         # The last view of each process, because a restart resets the counters.
         self.last_views = {}
         self.key_counts, self.began, self.printed = [], time.monotonic(), 0
@@ -61,12 +60,12 @@ class Cluster(contextlib.ExitStack):
         self.copy_times, self.sampled = [], self.began
         self.load = self.enter_context(Load(options))
 
-        kind = f"{options.megabytes}mb-{options.workers}-workers-database-{options.database}-{'hashes' if options.hashes else 'strings'}"
+        kind = f"{options.nodes}-nodes-{options.megabytes}mb-{options.workers}-workers-database-{options.database}-{'hashes' if options.hashes else 'strings'}"
         kept = options.keep and options.keep / kind
         if kept and (kept / "filled-keys").exists():
             shutil.copytree(kept, options.folder, dirs_exist_ok=True)
             self.load.filled_keys = int((kept / "filled-keys").read_text())
-        for _ in range(NODES):
+        for _ in range(options.nodes):
             self.add_node()
         self.wait_until_whole()
         if not self.load.filled_keys:
