@@ -228,12 +228,11 @@ impl Prober<'_> {
             to: peer.process(),
             answers: 0,
             total_ns: 0,
+            own_delay_ns: 0,
             has_failed: false,
         };
-        // A probe counts from the time at which it is due. Otherwise two nodes that always pause
-        // together would find their path fast, and a third one slow that pauses no longer.
-        let mut due = clock.boot_time();
         while clock.boot_time() < end {
+            let sent = clock.boot_time();
             measurement.has_failed = if needs_connection {
                 // A connection takes two round trips.
                 timeout(2 * RESPONSE_TIMEOUT, rpc.pool().probe(peer.peer_address)).await != Ok(true)
@@ -252,12 +251,15 @@ impl Prober<'_> {
             }
 
             measurement.answers += 1;
-            measurement.total_ns += clock.boot_time().since(due).as_nanos() as u64;
+            measurement.total_ns += clock.boot_time().since(sent).as_nanos() as u64;
             if needs_connection || needs_load || !is_series {
                 break;
             }
-            due = clock.boot_time() + PAUSE;
+
+            let due = clock.boot_time() + PAUSE;
             sleep(PAUSE).await;
+            let late_ns = clock.boot_time().since(due).as_nanos() as u64;
+            measurement.own_delay_ns = measurement.own_delay_ns.max(late_ns);
         }
         measurement
     }

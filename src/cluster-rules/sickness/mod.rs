@@ -73,6 +73,8 @@ pub struct Measurement {
     pub answers: u32,
     /// Sum of their round trips.
     pub total_ns: u64,
+    /// The longest time by which the prober itself was late for a probe.
+    pub own_delay_ns: u64,
     /// The round has ended with a probe that got no answer.
     pub has_failed: bool,
 }

@@ -137,9 +137,25 @@ impl MeasuredPaths {
         median(by_member.into_values().map(median).collect())
     }
 
+    /// The median of the times for which the members themselves keep pausing.
+    fn typical_own_delay(&self, table: &SlotTable) -> Duration {
+        let mut by_member = BTreeMap::<NodeId, Duration>::new();
+        for (path, measured) in self.between_present(table) {
+            let rounds = measured.rounds.iter();
+            let delays = rounds.map(|round| Duration::from_nanos(round.measurement.own_delay_ns));
+            // On a slow path, the prober's pauses fall into the round trips and do not show.
+            let longest = by_member.entry(path.from).or_default();
+            *longest = median(delays.collect()).max(*longest);
+        }
+        median(by_member.into_values().collect())
+    }
+
     /// The paths that are much slower than the typical one, in both directions.
     pub(super) fn slow(&self, table: &SlotTable) -> BTreeSet<NodePath> {
-        let limit = self.typical(table).saturating_mul(SLOW_FACTOR);
+        // Members that pause at the same times have fast paths to each other. One that pauses just
+        // as long at other times is not slower than they are.
+        let typical = self.typical(table).max(self.typical_own_delay(table));
+        let limit = typical.saturating_mul(SLOW_FACTOR);
         let limit = limit.max(Limits::of_table(table).slow);
         let mut times = self.times(table);
         times.retain(|_, time| *time > limit);

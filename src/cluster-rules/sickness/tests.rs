@@ -17,6 +17,8 @@ struct Scene {
     now: RunTime,
     /// The members that the last round has found well.
     well: Vec<u8>,
+    /// The members whose own probes are late by 80 ms.
+    pausing: Vec<u8>,
 }
 
 impl Scene {
@@ -26,6 +28,7 @@ impl Scene {
             judge: Judge::default(),
             now: RunTime::ZERO,
             well: Vec::new(),
+            pausing: Vec::new(),
         }
     }
 
@@ -42,6 +45,7 @@ impl Scene {
                         to: member(to).process(),
                         answers: time_ms.map_or(0, |_| 10),
                         total_ns: time_ms.unwrap_or(0) * 10_000_000,
+                        own_delay_ns: u64::from(self.pausing.contains(&from)) * 80_000_000,
                         has_failed: time_ms.is_none(),
                     }
                 };
@@ -96,6 +100,15 @@ fn equally_slow_members_stay_although_each_has_a_lucky_path() {
         _ => Some(60),
     };
     assert_eq!(Scene::new(9, 1).run(20, round_trip_ms), []);
+}
+
+#[test]
+fn a_member_that_pauses_is_slow_only_if_the_others_do_not() {
+    let mut scene = Scene::new(3, 1);
+    scene.pausing = vec![0, 1, 2];
+    assert_eq!(scene.run(20, slow_at(&[2])), []);
+    scene.pausing = vec![2];
+    assert_eq!(scene.run(20, slow_at(&[2])), [2]);
 }
 
 #[test]

@@ -143,11 +143,11 @@ fn a_slow_command_costs_other_nodes_no_replica_and_a_crash_no_lock() {
     }
 }
 
-/// Each node stands still for 60 ms of every 100, from a phase of its own on. Two share theirs.
+/// Each node stands still for 100 ms of every 200, from a phase of its own on. Two share theirs.
 #[test]
 #[ignore = "nightly"]
 fn nodes_that_all_pause_equally_stay() {
-    const PHASES_MS: [u64; 3] = [0, 0, 50];
+    const PHASES_MS: [u64; 3] = [0, 0, 100];
     let cluster = Cluster::start(3, &["--cluster-node-timeout", DEFAULT_TIMEOUT_MS]);
     cluster.wait_ok();
 
@@ -159,7 +159,7 @@ fn nodes_that_all_pause_equally_stay() {
             let pid = Pid::from_raw(cluster.pid(number).cast_signed()).expect("a process");
             scope.spawn(move || {
                 while goes_on() {
-                    let is_paused = (began.elapsed().as_millis() as u64 + phase_ms) % 100 < 60;
+                    let is_paused = (began.elapsed().as_millis() as u64 + phase_ms) % 200 < 100;
                     let signal = if is_paused {
                         Signal::STOP
                     } else {
