@@ -4,6 +4,7 @@
 use crate::e2e::health::{PORTS, gateway};
 use support::client::Client;
 use support::cluster::Cluster;
+use support::documents::noise;
 
 const NO_ROOM: &str = "OOM command not allowed when the replica of its key has no room.";
 const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
@@ -78,9 +79,8 @@ fn a_queue_stops_growing_before_its_replica_drops_the_copy() {
         let cluster = start_pair(flags);
         cluster.connect(1).check("CONFIG SET maxmemory 8mb", "OK");
         let mut client = connect(&cluster, 0, 1);
-        let job = "x".repeat(50_000);
         let mut replies = (0..400)
-            .map(|_| client.cmd(&["RPUSH", "queue", &job]))
+            .map(|number| client.cmd(&["RPUSH", "queue", &noise(number, 50_000)]))
             .enumerate();
         let (acknowledged, refusal) = replies
             .find(|(_, reply)| reply.is_error())
