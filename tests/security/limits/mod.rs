@@ -5,7 +5,7 @@ mod fragmentation;
 mod freed_pages;
 mod growth;
 
-use support::limits::entrances::{Entrance, MAXMEMORY, check_ways};
+use support::limits::entrances::{Entrance, MAXMEMORY, PEAK_MAX_BYTES, check_ways};
 use support::limits::ways::{KINDS, VARIANTS, Way};
 use support::server::Server;
 
@@ -23,6 +23,7 @@ fn check_server(ways: &[Way], databases: &[usize]) {
             database,
             tag: "t".into(),
             spans_slots: true,
+            peak_max_bytes: PEAK_MAX_BYTES,
         }
     };
     check_ways(

@@ -19,6 +19,9 @@ use crate::server::SetOnDrop;
 
 pub const MAXMEMORY: &str = "32mb";
 pub const PEAK_MAX_BYTES: usize = (32 + 32 / 4 + 32) * MEGABYTE;
+/// The ways exceed the sizes for which the handbook promises that peak. A gateway's buffer grows
+/// with another node's reply, so for a moment it may have a second copy of half of `maxmemory`.
+pub const GATEWAY_PEAK_MAX_BYTES: usize = PEAK_MAX_BYTES + 32 / 2 * MEGABYTE;
 
 pub struct Entrance {
     pub name: &'static str,
@@ -28,6 +31,8 @@ pub struct Entrance {
     pub tag: String,
     /// Whether a command may have keys of several slots.
     pub spans_slots: bool,
+    /// The most resident memory of each process.
+    pub peak_max_bytes: usize,
 }
 
 impl Entrance {
@@ -139,7 +144,7 @@ impl Entrance {
         let megabytes: Vec<usize> = peaks.iter().map(|bytes| bytes / MEGABYTE).collect();
         let case = format!("{}, {}, {form:?}", self.name, way.name);
         println!("{case}: {megabytes:?} MB");
-        if peaks.iter().any(|bytes| *bytes > PEAK_MAX_BYTES) {
+        if peaks.iter().any(|bytes| *bytes > self.peak_max_bytes) {
             faults.push(format!("peaks of {megabytes:?} MB"));
         }
         faults

@@ -6,7 +6,9 @@ use std::thread;
 use support::client::Client;
 use support::cluster::Cluster;
 use support::documents::noise;
-use support::limits::entrances::{Entrance, MAXMEMORY, PEAK_MAX_BYTES, check_ways};
+use support::limits::entrances::{
+    Entrance, GATEWAY_PEAK_MAX_BYTES, MAXMEMORY, PEAK_MAX_BYTES, check_ways,
+};
 use support::limits::ways::{Form, HELD, KINDS, Keys, MERGED, VARIANTS, Way};
 use support::limits::{MEGABYTE, peak_bytes};
 
@@ -53,6 +55,7 @@ fn gateway(name: &'static str, cluster: &Cluster, node: usize) -> Entrance {
         database: 0,
         tag: tag(cluster),
         spans_slots: true,
+        peak_max_bytes: GATEWAY_PEAK_MAX_BYTES,
     }
 }
 
@@ -61,6 +64,7 @@ fn hash_slot_entrances(cluster: &Cluster) -> Vec<Entrance> {
         Entrance {
             address: cluster.address(0),
             spans_slots: false,
+            peak_max_bytes: PEAK_MAX_BYTES,
             ..gateway("cluster port", cluster, 0)
         },
         gateway("gateway, local keys", cluster, 0),
