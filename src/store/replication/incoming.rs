@@ -148,6 +148,8 @@ struct PartialEntry {
     key_bytes: usize,
     value: Vec<u8>,
     value_bytes: usize,
+    /// The collection of a complete entry that has found its shard locked.
+    decoded: Option<Value>,
 }
 
 impl PartialEntry {
@@ -172,6 +174,7 @@ impl PartialEntry {
             key_bytes,
             value,
             value_bytes,
+            decoded: None,
         })
     }
 
@@ -191,6 +194,7 @@ impl PartialEntry {
     fn next_part_needs_long_decoding(&self) -> bool {
         let missing = self.key_bytes - self.key.len() + self.value_bytes - self.value.len();
         self.meta.body != BodyKind::String
+            && self.decoded.is_none()
             && self.value_bytes >= SLOW_DECODING_BYTES
             && missing <= SLICE_BYTES
     }
@@ -524,7 +528,7 @@ impl IncomingSlots {
         Ok(!is_complete)
     }
 
-    /// Returns false, and leaves the entry as it is, if its shard is locked.
+    /// Returns false if its shard is locked. The entry can then be stored later.
     fn store_assembled(
         &mut self,
         keyspace: &Keyspace,
@@ -550,12 +554,17 @@ impl IncomingSlots {
 
         // Decoding a million members takes a third of a second, so it happens outside the lock.
         let dictionary = self.dictionary.clone();
-        let decoded = match meta.body {
-            BodyKind::String => None,
-            body => Some(self.decode_value(body, &entry.value, dictionary.as_ref())?),
+        let decoded = match entry.decoded.take() {
+            Some(collection) => Some(NewValue::Decoded(collection)),
+            None if meta.body == BodyKind::String => None,
+            None => Some(self.decode_value(meta.body, &entry.value, dictionary.as_ref())?),
         };
 
         let Some(mut shard) = self.lock_hidden(keyspace, key.slot)? else {
+            // The pauses between slow commands may all be too short to decode it again.
+            if let Some(NewValue::Decoded(collection)) = decoded {
+                entry.decoded = Some(collection);
+            }
             return Ok(false);
         };
         let value = match decoded {

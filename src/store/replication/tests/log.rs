@@ -21,7 +21,7 @@ use crate::replication::changeset::{Changeset, ChangesetNumber, ChangesetReader}
 use crate::replication::export::SlotExport;
 use crate::replication::incoming::IncomingSlots;
 use crate::replication::log::{ATOMIC_BATCH_BYTES_MAX, SealCost};
-use crate::replication::record::{LONG_VALUE_BYTES, PART_BYTES};
+use crate::replication::record::{LONG_VALUE_BYTES, PART_BYTES, Record};
 use crate::replication::send_buffer::SendBuffer;
 use crate::replication::slots::SlotRole;
 use crate::replication::tests::large::{change_elements, source, write_queues};
@@ -640,7 +640,16 @@ fn replicate_changeset(primary: &Keyspace, replica: &mut Replica) -> (SealCost, 
     let mut rest = &records[..];
     let mut steps = 0;
     while !rest.is_empty() {
-        steps += usize::from(replica.incoming.is_long_step(rest));
+        if replica.incoming.is_long_step(rest) {
+            steps += 1;
+            let target = &replica.keyspace;
+            let _command = Vec::from_iter((0..target.shards()).map(|shard| target.lock(shard)));
+            assert_eq!(replica.incoming.apply(target, rest, START_MS), Ok(0));
+
+            // A collection that has found its shard locked is not decoded again.
+            let is_patch = matches!(Record::decode(rest), Ok((Record::Patch { .. }, _)));
+            assert_eq!(replica.incoming.is_long_step(rest), is_patch);
+        }
         rest = &rest[replica
             .incoming
             .apply(&replica.keyspace, rest, START_MS)
