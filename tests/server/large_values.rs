@@ -3,9 +3,12 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
+use std::thread;
 
+use larder::config::Config;
 use support::client::{Client, encode};
 use support::documents::count;
+use support::embedded::{EmbeddedServer, client_of};
 use support::full_cache::{
     DRAINS, assert_promised_peak, drain_large_list, fill, read_and_write_large_values,
     read_in_one_pipeline, receive_one_large_message,
@@ -548,6 +551,31 @@ fn without_eviction_a_request_above_the_margin_gets_an_error() {
             "{reply}"
         );
     }
+}
+
+#[test]
+fn a_request_that_is_being_refused_makes_no_other_thread_evict_a_client() {
+    const REQUESTS: usize = 200_000;
+    let mut server = EmbeddedServer::new(Config::default());
+    let reply = server.line("CONFIG SET maxmemory 16mb maxmemory-policy noeviction");
+    assert_eq!(reply.to_string(), "OK");
+    let hub = &server.hub;
+    let client = client_of(hub);
+
+    thread::scope(|scope| {
+        let worker = scope.spawn(|| {
+            let config = hub.config.load();
+            for _ in 0..REQUESTS {
+                assert!(!hub.reserve_for_client(&client, 100 * MEGABYTE, &config));
+            }
+        });
+        while !worker.is_finished() {
+            hub.check_memory();
+        }
+    });
+
+    assert!(!client.is_killed());
+    assert_eq!(hub.clients.memory.evicted(), 0);
 }
 
 #[test]

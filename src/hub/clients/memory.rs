@@ -49,6 +49,7 @@ pub struct ClientMemory {
     pub(crate) arriving_bytes: Arc<AtomicUsize>,
     pub(crate) awaits_victims: AtomicBool,
     pub(crate) evicted: AtomicU64,
+    /// Held by the thread that evicts clients, or that decides whether to grant a reservation.
     pub(crate) eviction: Mutex<()>,
 }
 

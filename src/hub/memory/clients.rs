@@ -149,8 +149,15 @@ impl Hub {
     /// Returns false, and reserves nothing, if the client would not fit even alone.
     #[cold]
     pub fn reserve_for_client(&self, client: &Client, bytes: usize, config: &Config) -> bool {
+        // The reservation counts before it is granted, so that keys are evicted for it. While it
+        // may still be refused, no other thread must evict this client or others because of it.
+        let memory = &self.clients.memory;
+        let wanted_bytes = client.memory_bytes().saturating_add(bytes);
+        let may_be_refused = wanted_bytes > self.client_bounds(config).max as usize;
+        let no_evictions = may_be_refused.then(|| memory.eviction.lock());
+
         client.reserved_bytes.store(bytes, Relaxed);
-        let own_bytes = self.clients.memory.count(client) as i64;
+        let own_bytes = memory.count(client) as i64;
         let mut max_bytes = if client.has(flag::LASTING_BUFFERS) {
             self.client_bounds(config).max
         } else {
@@ -159,15 +166,18 @@ impl Hub {
         if client.has(flag::AWAITS_REMOVED) {
             max_bytes += self.extra_for_removed(max_bytes, config);
         }
-        if own_bytes > max_bytes && !client.has(flag::LINK) {
+        let is_granted = own_bytes <= max_bytes || client.has(flag::LINK);
+        if !is_granted {
             client.reserved_bytes.store(0, Relaxed);
-            self.count_client_memory(client, config);
-            return false;
+            memory.count(client);
         }
+        drop(no_evictions);
 
         self.balance_clients(config);
-        self.process.resident.count_incoming(&self.keyspace, bytes);
-        true
+        if is_granted {
+            self.process.resident.count_incoming(&self.keyspace, bytes);
+        }
+        is_granted
     }
 
     /// Takes a client's input buffer out of the ledger, because it becomes a value or a forwarded
