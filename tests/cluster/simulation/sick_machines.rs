@@ -178,14 +178,17 @@ impl Scenario {
             })
     }
 
-    /// Whether the victim is neither the owner nor an in-sync replica of any slot.
+    /// Whether the victim counts as sick, and is neither the owner nor an in-sync replica of any
+    /// slot. A node that has only lost its lease has no slots either, but gets them back at once.
     fn is_aside(&self) -> bool {
         let id = self.world.hosts[self.victim].known_as;
         let table = self.world.seen.newest();
-        table.ranges.iter().all(|range| {
-            let mut holders = table.in_sync_members(range).chain(table.owner(range.start));
-            holders.all(|member| Some(member.id) != id)
-        })
+        let member = id.and_then(|id| table.member(id));
+        member.is_some_and(|member| member.is_sick())
+            && table.ranges.iter().all(|range| {
+                let mut holders = table.in_sync_members(range).chain(table.owner(range.start));
+                holders.all(|member| Some(member.id) != id)
+            })
     }
 
     /// Overwrites keys of the healthy nodes one after the other. Returns the time this took, in ms.
