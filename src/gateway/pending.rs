@@ -240,6 +240,8 @@ pub(crate) struct PendingRequest {
     pub merge: MergeRule,
     /// Present for a command on all slots. The parts are those of its present round.
     pub coverage: Option<Box<Coverage>>,
+    /// Present for a copy between two slots. Its part names only the slot of the source.
+    pub destination_slot: Option<Slot>,
     /// Whether it may change data.
     pub writes: bool,
     /// Whether the client has asked to wait for a fill.
@@ -278,6 +280,7 @@ impl PendingRequest {
             parts,
             merge,
             coverage: None,
+            destination_slot: None,
             writes,
             asks_to_wait: false,
             suppress_reply: false,

@@ -138,11 +138,27 @@ impl Pipeline {
         !self.pending.is_empty()
     }
 
-    /// The slots in which forwarded writes are pending.
+    /// The slots that the pending writes may change, also with steps that have not begun.
     pub fn written_slots(&self) -> SlotSet {
-        let writes = self.pending.iter().filter(|request| request.writes);
-        let parts = writes.flat_map(|request| &request.parts);
-        parts.filter_map(RequestPart::slot).collect()
+        let mut slots = SlotSet::default();
+        for request in self.pending.iter().filter(|request| request.writes) {
+            let sent = request.parts.iter().map(|part| part.target);
+            let later = self.later_waves.iter().flatten().map(|part| part.target);
+            for slot in sent.chain(later).filter_map(PartTarget::slot) {
+                slots.insert(slot);
+            }
+            if let Some(slot) = request.destination_slot {
+                slots.insert(slot);
+            }
+
+            // A purge is left out. It may take long, and a key that it removes late is only a miss.
+            if let Some(coverage) = &request.coverage
+                && request.merge == MergeRule::Flushed
+            {
+                slots = slots.union(&coverage.missing);
+            }
+        }
+        slots
     }
 
     /// Whether the client is blocked on another node.
@@ -371,7 +387,8 @@ impl Pipeline {
                     &part,
                     context.worker.hub.cluster.router.view().table.version,
                 );
-                let request = PendingRequest::single(kind, part, true);
+                let mut request = PendingRequest::single(kind, part, true);
+                request.destination_slot = Some(command.destination_slot);
                 self.push(context, reply, scope, request);
 
                 if let Some(id) = context.order().poll_start() {

@@ -35,7 +35,8 @@ use larder_resp::reply_framing::parse_array_header;
 /// Progress of one command over all slots.
 pub(crate) struct Coverage {
     request: OwnedArgs,
-    missing: SlotSet,
+    /// The slots that no round has covered yet.
+    pub missing: SlotSet,
     /// The slots that each node was asked for in this round, in the order of the parts.
     asked: BTreeMap<NodeId, SlotSet>,
     /// The results for the covered slots.

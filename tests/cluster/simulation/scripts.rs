@@ -157,6 +157,12 @@ pub const SCRIPTS: &[Script] = &[
     ),
     script!(gateway::a_slow_link_changes_no_reply, 4),
     script!(gateway::a_write_on_a_delayed_link_undoes_no_later_one, 4),
+    script!(
+        gateway::a_late_slot_of_a_transaction_undoes_no_later_write,
+        4
+    ),
+    script!(gateway::a_rename_between_slots_undoes_no_later_write, 4),
+    script!(gateway::a_delayed_flush_undoes_no_later_write, 4),
     script!(gateway::a_write_at_a_frozen_owner_undoes_no_later_one, 4),
     script!(gateway::a_silent_link_to_a_member_causes_no_error, 2),
     script!(gateway::a_freeze_of_the_only_node_is_only_a_delay, 2),

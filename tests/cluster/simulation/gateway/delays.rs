@@ -160,6 +160,75 @@ pub fn a_write_at_a_frozen_owner_undoes_no_later_one(seed: u64) {
     });
 }
 
+/// A client gives up a request that has several steps, while the first is on its way to the victim.
+/// It then writes a key that a later step changes. `@` stands for a slot of the victim, and `%` for
+/// one of the third node.
+fn write_again_before_a_later_step(seed: u64, request: &str) {
+    let mut scenario = Scenario::new(seed);
+    let gateway = scenario.survivors[0];
+    let early = scenario.tag_of(scenario.victim);
+    let late = scenario.tag_of(scenario.survivors[1]);
+    let with_tags = |lines: &str| lines.replace('@', &early).replace('%', &late);
+    let [mut first, mut second] = [0, 1].map(|worker| scenario.connect_to_worker(gateway, worker));
+    // This opens the links of each worker.
+    for connection in [&mut first, &mut second] {
+        scenario.check(connection, &with_tags("MSET @key old %key old"), &["OK"]);
+    }
+
+    let [gateway, owner] = [gateway, scenario.victim].map(|number| scenario.world.hosts[number].ip);
+    scenario.world.sim.hold(gateway, owner);
+    first.send(&with_tags(request));
+    scenario.world.pass(CLIENT_TIMEOUT_MS);
+    first.close_sending();
+    second.send(&with_tags("SET %key new"));
+
+    scenario.world.pass(DELIVERY_MS);
+    scenario.release_messages();
+    assert_eq!(scenario.reply(&mut second), "OK");
+    scenario.world.pass(NODE_TIMEOUT_MS);
+    scenario.check(&mut second, &with_tags("GET %key"), &[r#""new""#]);
+    assert_eq!(scenario.world.seen.deaths, 0);
+}
+
+/// The push makes its slot wait for the other one.
+pub fn a_late_slot_of_a_transaction_undoes_no_later_write(seed: u64) {
+    write_again_before_a_later_step(seed, "MULTI\nSET @key job\nDEL %key\nRPUSH %jobs job\nEXEC");
+}
+
+pub fn a_rename_between_slots_undoes_no_later_write(seed: u64) {
+    write_again_before_a_later_step(seed, "RENAME @key %key");
+}
+
+/// The flush is on a link that has lost a packet, and the later write takes another link.
+pub fn a_delayed_flush_undoes_no_later_write(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let gateway = scenario.survivors[0];
+    let key = scenario.tag_of(scenario.victim);
+    let [mut first, mut second] = [0, 1].map(|worker| scenario.connect_to_worker(gateway, worker));
+    // This opens the link of each worker.
+    for connection in [&mut first, &mut second] {
+        scenario.check(connection, &format!("SET {key} old"), &["OK"]);
+    }
+
+    let [gateway, owner] = [gateway, scenario.victim].map(|number| scenario.world.hosts[number].ip);
+    scenario.world.sim.hold(gateway, owner);
+    send_and_let_others_pass(
+        &mut scenario,
+        &mut first,
+        case_of(seed / 2, &["FLUSHALL", "FLUSHDB"]),
+    );
+    scenario.world.pass(CLIENT_TIMEOUT_MS);
+    drop(first);
+    second.send(&format!("SET {key} new"));
+
+    scenario.world.pass(DELIVERY_MS);
+    scenario.release_messages();
+    assert_eq!(scenario.reply(&mut second), "OK");
+    scenario.world.pass(NODE_TIMEOUT_MS);
+    scenario.check(&mut second, &format!("GET {key}"), &[r#""new""#]);
+    assert_eq!(scenario.world.seen.deaths, 0);
+}
+
 /// The workers of the owner stand still for longer than a gateway would hold a request, but its
 /// node keeps its lease. Some requests have reached it, and others wait behind those.
 pub fn a_silent_link_to_a_member_causes_no_error(seed: u64) {
