@@ -9,6 +9,7 @@ use crate::ailments::Ailment;
 use crate::host::NODE_TIMEOUT_MS;
 use crate::requests::{HeldReply, Outcome};
 use crate::{FORM_MS, SETTLE_MS, World, case_of};
+use support::documents::noise;
 
 /// Number of keys that are written once, and of those that are overwritten all the time.
 const KEYS: usize = 1_000;
@@ -161,9 +162,10 @@ impl Scenario {
     }
 
     fn sicken_victim(&mut self, ailment: Ailment) {
-        // A narrow network does no harm until it is full.
+        // A narrow network does no harm until it is full. The value is random, so that it fills the
+        // network with compression, too.
         if matches!(ailment, Ailment::NarrowNetwork { .. }) {
-            self.value = "x".repeat(PAGE_BYTES);
+            self.value = noise(0, PAGE_BYTES);
         }
         self.world.sicken(&[self.victim], ailment);
     }
