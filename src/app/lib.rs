@@ -316,7 +316,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         keyspace,
         keyspace_events: events,
         rules,
-        clients: Clients::new(),
+        clients: Clients::default(),
         write_order: WriteOrder::new(config.worker_count()),
         pubsub,
         tracking,

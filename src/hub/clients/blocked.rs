@@ -96,15 +96,17 @@ pub struct Waiter {
 impl Waiter {
     /// A client whose request another thread runs. It waits for no key and is in no queue.
     pub fn for_offload(client: &Arc<Client>) -> Arc<Self> {
-        let client = Arc::clone(client);
-        let state = Mutex::new(WaitState::Registering);
+        Self::without_keys(0, client, WaitState::Registering)
+    }
+
+    fn without_keys(ticket: u64, client: &Arc<Client>, state: WaitState) -> Arc<Self> {
         Arc::new(Self {
-            ticket: 0,
-            client,
+            ticket,
+            client: Arc::clone(client),
             kind: WaitKind::List,
             keys: Vec::new(),
             shards: ShardSet::EMPTY,
-            state,
+            state: Mutex::new(state),
         })
     }
 
@@ -269,19 +271,7 @@ impl BlockedClients {
     /// in no queue here.
     pub fn register_remote(&self, client: &Arc<Client>) -> Arc<Waiter> {
         let ticket = self.last_ticket.fetch_add(1, Ordering::Relaxed) + 1;
-        let client = Arc::clone(client);
-        let state = Mutex::new(WaitState::Waiting(Box::new(())));
-        let kind = WaitKind::List;
-        let keys = Vec::new();
-        let shards = ShardSet::EMPTY;
-        let waiter = Arc::new(Waiter {
-            ticket,
-            client,
-            kind,
-            keys,
-            shards,
-            state,
-        });
+        let waiter = Waiter::without_keys(ticket, client, WaitState::Waiting(Box::new(())));
         self.by_client.insert(waiter.client.id, Arc::clone(&waiter));
         waiter
     }
@@ -361,18 +351,13 @@ impl BlockedClients {
         if !self.any() {
             return Vec::new();
         }
-        let matching = self
-            .by_key
-            .iter()
-            .filter(|entry| is_affected(entry.key().0, &entry.key().1));
-        matching
-            .flat_map(|entry| {
-                entry
-                    .value()
-                    .iter()
-                    .flat_map(|queue| queue.values().cloned())
-                    .collect::<Vec<_>>()
-            })
-            .collect()
+        let mut waiters = Vec::new();
+        for entry in &self.by_key {
+            let ((db, name), queues) = entry.pair();
+            if is_affected(*db, name) {
+                waiters.extend(queues.iter().flat_map(BTreeMap::values).cloned());
+            }
+        }
+        waiters
     }
 }

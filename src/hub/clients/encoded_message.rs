@@ -14,6 +14,7 @@ use larder_base::num::IntegerText;
 const HEADER_MAX_BYTES: usize = 23;
 
 /// A message that is encoded on demand. It stays on one thread; its frames can be sent to all.
+#[derive(Default)]
 pub struct EncodedMessage<'a> {
     elements: &'a [&'a [u8]],
     number: Option<i64>,
@@ -28,10 +29,7 @@ impl<'a> EncodedMessage<'a> {
     pub fn new(elements: &'a [&'a [u8]]) -> Self {
         Self {
             elements,
-            number: None,
-            tail: None,
-            resp2: OnceCell::new(),
-            resp3: OnceCell::new(),
+            ..Self::default()
         }
     }
 
@@ -94,13 +92,15 @@ pub(crate) fn encode_bulk(element: &[u8]) -> Bytes {
     Bytes::from(out)
 }
 
-fn write_bulk(out: &mut Vec<u8>, element: &[u8]) {
+/// Appends a bulk string.
+pub(crate) fn write_bulk(out: &mut Vec<u8>, element: &[u8]) {
     write_header(out, b'$', element.len() as i64);
     out.extend_from_slice(element);
     out.extend_from_slice(b"\r\n");
 }
 
-fn write_header(out: &mut Vec<u8>, kind: u8, number: i64) {
+/// Appends a line with the type of an element, and its length or value.
+pub(crate) fn write_header(out: &mut Vec<u8>, kind: u8, number: i64) {
     out.push(kind);
     out.extend_from_slice(IntegerText::new().format(number));
     out.extend_from_slice(b"\r\n");

@@ -61,10 +61,7 @@ impl ClientMemory {
 
     /// The sum.
     pub fn bytes(&self) -> u64 {
-        self.total_bytes
-            .load(Ordering::Relaxed)
-            .cast_signed()
-            .max(0) as u64
+        read_sum(&self.total_bytes) as u64
             + (self.lent_values.orphaned_bytes() + self.message_bytes()) as u64
     }
 
@@ -76,10 +73,7 @@ impl ClientMemory {
     /// The part of the sum that is not in flight, such as subscriptions and watched keys. No key is
     /// evicted for it.
     pub(crate) fn lasting_bytes(&self) -> i64 {
-        self.lasting_bytes
-            .load(Ordering::Relaxed)
-            .cast_signed()
-            .max(0) as i64
+        read_sum(&self.lasting_bytes) as i64
             + (self.shared_bytes.load(Ordering::Relaxed) + self.message_bytes()) as i64
     }
 
@@ -149,12 +143,7 @@ impl ClientMemory {
     /// The longest reply that a link may add now.
     #[inline]
     pub fn link_reply_room(&self, limit_bytes: usize) -> usize {
-        let unsent_bytes = self
-            .link_reply_bytes
-            .load(Ordering::Relaxed)
-            .cast_signed()
-            .max(0)
-            .cast_unsigned();
+        let unsent_bytes = read_sum(&self.link_reply_bytes);
         limit_bytes
             .saturating_sub(unsent_bytes)
             .max(limit_bytes.div_ceil(LINK_REPLY_SHARE))
@@ -167,6 +156,12 @@ impl ClientMemory {
         replace_share(&self.lasting_bytes, &client.counted_lasting_bytes, GONE);
         self.awaits_victims.store(false, Ordering::Relaxed);
     }
+}
+
+/// The value of a sum, or 0 while it has wrapped below zero.
+#[inline]
+fn read_sum(sum: &AtomicUsize) -> usize {
+    sum.load(Ordering::Relaxed).cast_signed().max(0) as usize
 }
 
 /// A client's share of a sum.

@@ -166,7 +166,7 @@ pub struct NewClient {
 }
 
 /// The shared part of a connection.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Client {
     /// Never reused.
     pub id: u64,
@@ -253,44 +253,16 @@ impl Client {
             descriptor: new.descriptor,
             connected_at: new.now,
             active_ms: AtomicU64::new(new.now.as_millis()),
-            seen_activity: AtomicU64::new(0),
-            database: AtomicU32::new(0),
             protocol: AtomicU8::new(2),
             queued_commands: AtomicI32::new(-1),
-            watched_keys: AtomicU32::new(0),
-            subscriptions: Default::default(),
-            tracking_redirect: AtomicU64::new(0),
-            tracking_id: AtomicU32::new(0),
             last_command: AtomicU32::new(NO_COMMAND),
-            query_bytes: AtomicUsize::new(0),
-            query_free_bytes: AtomicUsize::new(0),
-            output_bytes: AtomicUsize::new(0),
-            output_memory_bytes: AtomicUsize::new(0),
-            queued_bytes: AtomicUsize::new(0),
-            subscribed_bytes: AtomicUsize::new(0),
-            watched_bytes: AtomicUsize::new(0),
-            prefix_bytes: AtomicUsize::new(0),
-            blocked_bytes: AtomicUsize::new(0),
-            gateway_bytes: AtomicUsize::new(0),
-            gateway_shared_bytes: AtomicUsize::new(0),
-            reserved_bytes: AtomicUsize::new(0),
-            listed_bytes: AtomicUsize::new(0),
-            counted_bytes: AtomicUsize::new(0),
-            counted_reply_bytes: AtomicUsize::new(0),
-            counted_lasting_bytes: AtomicUsize::new(0),
-            net_input_bytes: Count::default(),
-            net_output_bytes: Count::default(),
-            commands: Count::default(),
             flags: AtomicU32::new(if new.unix { flag::UNIX } else { 0 }),
-            signals: AtomicU32::new(0),
             labels: Mutex::new(Labels {
                 user: "default".to_owned(),
                 ..Labels::default()
             }),
-            outbox: Outbox::default(),
             messages,
-            is_wake_pending: AtomicBool::new(false),
-            waker: Mutex::new(None),
+            ..Self::default()
         }
     }
 
@@ -434,9 +406,9 @@ impl Client {
 
     /// Queues the frame that `frame` returns for the client's protocol, and wakes the client. The
     /// protocol cannot change before the frame is queued. An empty frame has no effect.
-    pub(crate) fn push_with(
+    pub(crate) fn push_with<F: Into<Frame>>(
         &self,
-        frame: impl FnOnce(u8) -> Bytes,
+        frame: impl FnOnce(u8) -> F,
         limit: OutputBufferLimit,
         now: UnixTime,
     ) -> PushOutcome {
@@ -450,7 +422,7 @@ impl Client {
 
     /// [`push_with`](Self::push_with) without the wake. On [`PushOutcome::NeedsWake`] the caller
     /// must call [`Client::wake_for_outbox`], now or later.
-    pub(crate) fn push_without_wake<F: Into<Frame>>(
+    fn push_without_wake<F: Into<Frame>>(
         &self,
         frame: impl FnOnce(u8) -> F,
         limit: OutputBufferLimit,
@@ -541,14 +513,14 @@ impl Client {
     /// whether the client became a subscriber or ceased to be one.
     pub(crate) fn adjust_subscriptions(&self, kind: usize, more: bool) -> bool {
         self.outbox.with_lock(|| {
-            let [channels, patterns, shards] = &self.subscriptions;
             let count = &self.subscriptions[kind];
             let old = count.load(Ordering::Relaxed);
             count.store(
                 if more { old + 1 } else { old.saturating_sub(1) },
                 Ordering::Relaxed,
             );
-            let any = [channels, patterns, shards]
+            let any = self
+                .subscriptions
                 .iter()
                 .any(|count| count.load(Ordering::Relaxed) != 0);
             let changed = self.has(flag::PUBSUB) != any;

@@ -28,9 +28,10 @@ pub enum PauseKind {
 }
 
 /// All connected clients, the monitors among them, and CLIENT PAUSE.
+#[derive(Default)]
 pub struct Clients {
     by_id: DashMap<u64, Arc<Client>, ahash::RandomState>,
-    next_id: AtomicU64,
+    last_id: AtomicU64,
     connected: AtomicUsize,
     accepted: AtomicU64,
     monitors: Mutex<Vec<Arc<Client>>>,
@@ -48,44 +49,15 @@ pub struct Clients {
     client_left: Notify,
 }
 
-impl Default for Clients {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl Clients {
-    pub fn new() -> Self {
-        Self {
-            by_id: DashMap::default(),
-            next_id: AtomicU64::new(1),
-            connected: AtomicUsize::new(0),
-            accepted: AtomicU64::new(0),
-            monitors: Mutex::new(Vec::new()),
-            monitor_count: AtomicUsize::new(0),
-            paused: AtomicBool::new(false),
-            pause: Mutex::new(None),
-            is_paused_for_shutdown: AtomicBool::new(false),
-            blocked: BlockedClients::default(),
-            blocked_count: AtomicUsize::new(0),
-            sleepers: Sleepers::default(),
-            memory: ClientMemory::default(),
-            client_left: Notify::new(),
-        }
-    }
-
     /// Registers a new client; `None` if `limit` clients are connected.
     pub fn register(&self, new: NewClient, limit: usize) -> Option<Arc<Client>> {
         self.accepted.fetch_add(1, Ordering::Relaxed);
-        let room = self
-            .connected
-            .fetch_update(Ordering::AcqRel, Ordering::Relaxed, |count| {
-                (count < limit).then_some(count + 1)
-            });
-        if room.is_err() {
-            return None;
-        }
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let add_one = |count| (count < limit).then_some(count + 1);
+        self.connected
+            .fetch_update(Ordering::AcqRel, Ordering::Relaxed, add_one)
+            .ok()?;
+        let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let client = Arc::new(Client::new(id, new, self.memory.messages.clone()));
         self.by_id.insert(id, Arc::clone(&client));
         Some(client)
@@ -145,34 +117,25 @@ impl Clients {
 
     /// All clients that are not killed, oldest first.
     pub fn list(&self) -> Vec<Arc<Client>> {
-        let mut all: Vec<_> = self
-            .by_id
-            .iter()
-            .map(|entry| Arc::clone(entry.value()))
-            .collect();
-        all.retain(|client| !client.is_killed());
-        all.sort_unstable_by_key(|client| client.id);
-        all
+        self.select(|client| !client.is_killed())
     }
 
     /// The clients that have not authenticated and are not killed, oldest first.
     pub(crate) fn strangers(&self) -> Vec<Arc<Client>> {
-        let found = self
-            .by_id
-            .iter()
-            .filter(|client| client.has(flag::STRANGER) && !client.is_killed());
-        let mut strangers: Vec<_> = found.map(|entry| Arc::clone(entry.value())).collect();
-        strangers.sort_unstable_by_key(|client| client.id);
-        strangers
+        self.select(|client| client.has(flag::STRANGER) && !client.is_killed())
     }
 
     /// The clients that are killed, and have not disconnected yet.
     pub(crate) fn killed(&self) -> Vec<Arc<Client>> {
-        self.by_id
-            .iter()
-            .filter(|entry| entry.is_killed())
-            .map(|entry| Arc::clone(entry.value()))
-            .collect()
+        self.select(Client::is_killed)
+    }
+
+    /// The clients for which `is_wanted` is true, oldest first.
+    fn select(&self, is_wanted: impl Fn(&Client) -> bool) -> Vec<Arc<Client>> {
+        let found = self.by_id.iter().filter(|entry| is_wanted(entry.value()));
+        let mut clients: Vec<_> = found.map(|entry| Arc::clone(entry.value())).collect();
+        clients.sort_unstable_by_key(|client| client.id);
+        clients
     }
 
     pub fn connected(&self) -> usize {
@@ -328,7 +291,7 @@ mod tests {
 
     #[test]
     fn the_limit_counts_and_leaving_makes_room() {
-        let clients = Clients::new();
+        let clients = Clients::default();
         let first = clients.register(newcomer(), 1).expect("room for one");
         assert!(clients.register(newcomer(), 1).is_none());
         assert_eq!((clients.connected(), clients.accepted()), (1, 2));
@@ -342,7 +305,7 @@ mod tests {
 
     #[test]
     fn monitors_are_counted_and_leave_with_their_connection() {
-        let clients = Clients::new();
+        let clients = Clients::default();
         let client = clients.register(newcomer(), 10).expect("room");
         assert!(!clients.has_monitors());
         clients.set_monitor(&client, true);
@@ -357,7 +320,7 @@ mod tests {
 
     #[test]
     fn a_pause_grows_and_ends() {
-        let clients = Clients::new();
+        let clients = Clients::default();
         let at = UnixTime::from_millis;
         assert_eq!(clients.paused(at(0)), None);
         clients.pause(PauseKind::All, at(100), at(0));
@@ -372,7 +335,7 @@ mod tests {
 
     #[test]
     fn the_pauses_of_a_client_and_of_a_shutdown_do_not_end_each_other() {
-        let clients = Clients::new();
+        let clients = Clients::default();
         let at = UnixTime::from_millis;
         clients.pause_for_shutdown(true);
         clients.unpause();

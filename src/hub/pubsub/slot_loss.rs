@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use super::{PubSub, SubscriptionKind};
 use crate::clients::encoded_message::EncodedMessage;
-use crate::clients::{Client, OutputBufferLimit, PushOutcome, flag};
+use crate::clients::{Client, OutputBufferLimit, flag};
 use larder_base::clock::UnixTime;
 use larder_config::types::OutputLimits;
 
@@ -35,10 +35,7 @@ impl PubSub {
                 client.subscriptions[SubscriptionKind::Shard as usize].load(Ordering::Relaxed);
             let elements: [&[u8]; 2] = [b"sunsubscribe", name];
             let message = EncodedMessage::new(&elements).with_number(left.into());
-            match client.push_message(&message, limit, now) {
-                PushOutcome::NeedsWake => client.wake_for_outbox(),
-                PushOutcome::Queued | PushOutcome::Disconnected | PushOutcome::LimitExceeded => {}
-            }
+            client.push_with(|protocol| message.frame(protocol), limit, now);
         }
         ended
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use crate::Hub;
 use crate::clients::Client;
-use crate::tracking::invalidation::InvalidationSender;
 use crate::tracking::other_nodes::FeedKind;
 use crate::tracking::{DeliveryContext, PendingInvalidations, SlotLoss};
 use larder_base::clock::UnixTime;
@@ -67,10 +66,8 @@ impl Hub {
     /// Invalidates all keys of all tracking clients, because this node may miss later changes.
     pub fn invalidate_all_caches(&self) {
         if self.tracking.any() {
-            let mut pending = PendingInvalidations::default();
-            pending.invalidate_all();
-            let now = self.clock.unix_time();
-            self.send_pending(&mut pending, now);
+            let mut delivery = self.delivery(self.clock.unix_time());
+            self.tracking.invalidate_all(&mut delivery);
         }
     }
 
@@ -91,10 +88,9 @@ impl Hub {
     ) {
         let mut delivery = self.delivery(self.clock.unix_time());
         delivery.current_client = Some((client.id, reply));
-        let mut sender = InvalidationSender::new(&mut delivery);
         match keys {
-            Some(keys) => sender.invalidate_keys(client, keys),
-            None => sender.invalidate_all(client),
+            Some(keys) => delivery.invalidate_keys(client, keys),
+            None => delivery.invalidate_all(client),
         }
     }
 

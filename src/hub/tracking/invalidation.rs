@@ -14,10 +14,10 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::redirect_target;
+use crate::clients::encoded_message::{write_bulk, write_header};
 use crate::clients::{Client, Clients, OutputBufferLimit, flag};
 use crate::security::users::Users;
 use larder_base::clock::UnixTime;
-use larder_base::num::IntegerText;
 use larder_config::types::OutputLimits;
 use larder_resp::reply::Reply;
 
@@ -72,101 +72,50 @@ impl InvalidationFormat {
     fn keys_frame<'k>(self, keys: impl ExactSizeIterator<Item = &'k [u8]>) -> Bytes {
         let mut frame = Vec::with_capacity(FRAME_BYTES + keys.len() * KEY_BYTES);
         frame.extend_from_slice(self.header());
-        header(&mut frame, b'*', keys.len());
+        write_header(&mut frame, b'*', keys.len() as i64);
         for key in keys {
-            header(&mut frame, b'$', key.len());
-            frame.extend_from_slice(key);
-            frame.extend_from_slice(b"\r\n");
+            write_bulk(&mut frame, key);
         }
         frame.into()
     }
 }
 
-fn header(frame: &mut Vec<u8>, kind: u8, number: usize) {
-    frame.push(kind);
-    frame.extend_from_slice(IntegerText::new().format_u64(number as u64));
-    frame.extend_from_slice(b"\r\n");
-}
-
-/// A message that is encoded on demand, once per format.
-struct LazyFrame<F> {
-    encoded: [Option<Bytes>; 2],
-    encode: F,
-}
-
-impl<F: Fn(InvalidationFormat) -> Bytes> LazyFrame<F> {
-    fn new(encode: F) -> Self {
-        Self {
-            encoded: [None, None],
-            encode,
-        }
-    }
-
-    fn frame(&mut self, form: InvalidationFormat) -> Bytes {
-        let Self {
-            encoded: frames,
-            encode,
-        } = self;
-        frames[usize::from(form == InvalidationFormat::Message)]
-            .get_or_insert_with(|| encode(form))
-            .clone()
-    }
-}
-
-/// Sends invalidations to clients.
-pub(super) struct InvalidationSender<'t, 'a> {
-    delivery: &'t mut DeliveryContext<'a>,
-}
-
-impl<'t, 'a> InvalidationSender<'t, 'a> {
-    pub(crate) fn new(delivery: &'t mut DeliveryContext<'a>) -> Self {
-        Self { delivery }
-    }
-
+impl DeliveryContext<'_> {
     pub(crate) fn invalidate_key(&mut self, client: &Arc<Client>, key: &[u8]) {
-        self.send(
-            client,
-            &mut LazyFrame::new(|form: InvalidationFormat| form.keys_frame([key].into_iter())),
-        );
+        self.send(client, |form| form.keys_frame([key].into_iter()));
     }
 
     /// Sends several messages if there are more than `KEYS_PER_MESSAGE` keys.
     pub(crate) fn invalidate_keys(&mut self, client: &Arc<Client>, keys: &[Arc<[u8]>]) {
         for keys in keys.chunks(KEYS_PER_MESSAGE) {
-            self.send(
-                client,
-                &mut LazyFrame::new(|form: InvalidationFormat| {
-                    form.keys_frame(keys.iter().map(|key| &**key))
-                }),
-            );
+            self.send(client, |form| {
+                form.keys_frame(keys.iter().map(|key| &**key))
+            });
         }
     }
 
     /// Sends the null message, which empties the client's cache.
     pub(crate) fn invalidate_all(&mut self, client: &Arc<Client>) {
-        self.send(
-            client,
-            &mut LazyFrame::new(InvalidationFormat::all_keys_frame),
-        );
+        self.send(client, InvalidationFormat::all_keys_frame);
     }
 
     /// Invalidates the changed keys under a prefix for all clients that track it. A client gets
     /// only the names of keys that its user may read.
-    pub(crate) fn broadcast(&mut self, broadcast: &Broadcast<'_>, author: Option<u64>) {
+    pub(super) fn broadcast(&mut self, broadcast: &Broadcast<'_>, author: Option<u64>) {
         let Broadcast { clients, keys } = broadcast;
-        let mut message = LazyFrame::new(|form: InvalidationFormat| {
-            form.keys_frame(keys.iter().map(|(key, _)| *key))
-        });
+        // The message with all keys is encoded on demand, once per format.
+        let mut frames: [Option<Bytes>; 2] = [None, None];
+        let mut shared_frame = |form: InvalidationFormat| {
+            let encode = || form.keys_frame(keys.iter().map(|(key, _)| *key));
+            frames[form as usize].get_or_insert_with(encode).clone()
+        };
         for client in clients {
             let is_author = author == Some(client.id) && client.has(flag::TRACKING_NOLOOP);
-            let user = client.has(flag::READS_SOME_KEYS).then(|| {
-                self.delivery
-                    .users
-                    .get(&client.user_name())
-                    .unwrap_or_default()
-            });
+            let user = client
+                .has(flag::READS_SOME_KEYS)
+                .then(|| self.users.get(&client.user_name()).unwrap_or_default());
             if !is_author && user.is_none() {
-                self.send(client, &mut message);
+                self.send(client, &mut shared_frame);
                 continue;
             }
             let wanted = keys
@@ -177,22 +126,13 @@ impl<'t, 'a> InvalidationSender<'t, 'a> {
                 .filter(|key| user.as_ref().is_none_or(|user| user.reads_key(key)))
                 .collect();
             if !own.is_empty() {
-                self.send(
-                    client,
-                    &mut LazyFrame::new(|form: InvalidationFormat| {
-                        form.keys_frame(own.iter().copied())
-                    }),
-                );
+                self.send(client, |form| form.keys_frame(own.iter().copied()));
             }
         }
     }
 
-    fn send(
-        &mut self,
-        client: &Arc<Client>,
-        message: &mut LazyFrame<impl Fn(InvalidationFormat) -> Bytes>,
-    ) {
-        let Some((target, is_other)) = redirect_target(self.delivery.clients, client) else {
+    fn send(&mut self, client: &Arc<Client>, encode: impl FnOnce(InvalidationFormat) -> Bytes) {
+        let Some((target, is_other)) = redirect_target(self.clients, client) else {
             return self.report_broken_redirect(client);
         };
         let form = |protocol: u8| match protocol {
@@ -201,8 +141,7 @@ impl<'t, 'a> InvalidationSender<'t, 'a> {
         };
         if form(target.protocol.load(Ordering::Relaxed)).is_some() {
             // The target may have changed its protocol before the frame is queued.
-            let frame =
-                |protocol| form(protocol).map_or_else(Bytes::new, |form| message.frame(form));
+            let frame = |protocol| form(protocol).map_or_else(Bytes::new, encode);
             self.deliver(&target, frame);
         }
     }
@@ -222,19 +161,13 @@ impl<'t, 'a> InvalidationSender<'t, 'a> {
     }
 
     fn deliver(&mut self, target: &Arc<Client>, frame: impl FnOnce(u8) -> Bytes) {
-        let DeliveryContext {
-            limits,
-            now,
-            current_client,
-            ..
-        } = &mut *self.delivery;
-        if let Some((id, reply)) = current_client
+        if let Some((id, reply)) = &mut self.current_client
             && *id == target.id
         {
             return reply.raw_shared(frame(target.protocol.load(Ordering::Relaxed)));
         }
-        let limit = limit_of(target, limits);
-        target.push_with(frame, limit, *now);
+        let limit = limit_of(target, &self.limits);
+        target.push_with(frame, limit, self.now);
     }
 }
 

@@ -46,7 +46,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use ahash::RandomState;
 
 use crate::clients::{Client, Clients, flag};
-use crate::tracking::invalidation::{Broadcast, InvalidationSender};
+use crate::tracking::invalidation::Broadcast;
 use crate::tracking::other_nodes::Feeds;
 use larder_base::lock::{Mutex, RwLock};
 use larder_store::key::Key;
@@ -148,7 +148,7 @@ pub struct TrackingTotals {
 }
 
 /// The state of client tracking.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Tracking {
     /// Indexed by shard of the store.
     shards: Box<[TrackingShard]>,
@@ -191,21 +191,7 @@ impl Tracking {
         Self {
             shards: (0..shards).map(part).collect(),
             oldest: (0..shards).map(|_| AtomicU64::new(NO_AGE)).collect(),
-            next_age: AtomicU64::new(0),
-            keys: AtomicUsize::new(0),
-            items: AtomicUsize::new(0),
-            used_bytes: AtomicUsize::new(0),
-            max_bytes: AtomicUsize::new(0),
-            clients: AtomicUsize::new(0),
-            broadcast_clients: AtomicUsize::new(0),
-            enabled_epoch: AtomicU64::new(0),
-            disabled_epoch: AtomicU64::new(0),
-            clients_by_id: RwLock::default(),
-            last_id: AtomicU32::new(0),
-            prefixes: RwLock::default(),
-            prefixes_by_client: Mutex::default(),
-            retired_chunks: Mutex::default(),
-            feeds: Feeds::default(),
+            ..Self::default()
         }
     }
 
@@ -337,7 +323,7 @@ impl Tracking {
         self.stop(client);
         self.clients_by_id.write().remove(&number);
         for part in &self.shards {
-            let (_, entries) = part.table.lock().hand();
+            let entries = part.table.lock().capacity();
             part.unswept.store(entries, Ordering::Relaxed);
         }
     }
@@ -520,17 +506,12 @@ impl Tracking {
 
     /// Moves a changed key from the table to the invalidations.
     fn take_changed(&self, shard: usize, change: ModifiedKey<'_>, into: &mut PendingInvalidations) {
-        let ModifiedKey {
-            key,
-            by_server,
-            sequence,
-        } = change;
         let Some(part) = self.shards.get(shard) else {
             return;
         };
         let removed = {
             let mut table = part.table.lock();
-            let removed = table.take(key);
+            let removed = table.take(change.key);
             if removed.is_some() {
                 self.publish(shard, &table);
             }
@@ -540,8 +521,8 @@ impl Tracking {
             self.subtract_removed(&removed);
             into.keys.push(InvalidatedKey {
                 removed,
-                by_server,
-                sequence,
+                by_server: change.by_server,
+                sequence: change.sequence,
             });
         }
     }
@@ -555,11 +536,10 @@ impl Tracking {
         delivery: &mut DeliveryContext<'_>,
     ) {
         let PendingInvalidations { all, keys, changed } = invalid;
-        let mut sender = InvalidationSender::new(delivery);
         if std::mem::take(all) {
             keys.clear();
             changed.clear();
-            return self.invalidate_all(&mut sender);
+            return self.invalidate_all(delivery);
         }
         keys.sort_by_key(|key| key.sequence);
         for InvalidatedKey {
@@ -575,12 +555,12 @@ impl Tracking {
                 let is_own_change =
                     author == Some(client.id) && client.has(flag::TRACKING_NOLOOP) && !by_server;
                 if !client.has(flag::TRACKING_BCAST) && !is_own_change {
-                    sender.invalidate_key(&client, removed.key.bytes());
+                    delivery.invalidate_key(&client, removed.key.bytes());
                 }
             }
         }
         if !changed.is_empty() {
-            self.broadcast(changed, author, flag::TRACKING_BCAST, &mut sender);
+            self.broadcast(changed, author, flag::TRACKING_BCAST, delivery);
             changed.clear();
         }
         if keys.capacity() > KEPT_CAPACITY {
@@ -590,13 +570,13 @@ impl Tracking {
 
     /// Clears the table, then invalidates all keys of every client. In this order, a concurrent
     /// read causes at most a redundant invalidation.
-    fn invalidate_all(&self, sender: &mut InvalidationSender<'_, '_>) {
+    fn invalidate_all(&self, delivery: &mut DeliveryContext<'_>) {
         self.clear();
         let mut followers: Vec<Arc<Client>> =
             self.clients_by_id.read().values().map(Arc::clone).collect();
         followers.sort_unstable_by_key(|client| client.id);
         for client in followers.iter().filter(|client| client.has(flag::TRACKING)) {
-            sender.invalidate_all(client);
+            delivery.invalidate_all(client);
         }
     }
 
@@ -628,7 +608,7 @@ impl Tracking {
         changed: &ModifiedKeys,
         author: Option<u64>,
         flags: u32,
-        sender: &mut InvalidationSender<'_, '_>,
+        delivery: &mut DeliveryContext<'_>,
     ) {
         let mut broadcasts = Vec::new();
         {
@@ -642,10 +622,9 @@ impl Tracking {
             found.sort_unstable_by_key(|&(prefix, key, by_server)| (prefix, key, !by_server));
             found.dedup_by_key(|&mut (prefix, key, _)| (prefix, key));
             for keys in found.chunk_by(|one, other| one.0 == other.0) {
-                let clients = keys
-                    .first()
-                    .map_or(&[][..], |(prefix, ..)| prefixes.clients(prefix));
-                let clients = clients
+                let (prefix, ..) = keys[0];
+                let clients = prefixes
+                    .clients(prefix)
                     .iter()
                     .filter(|client| client.has(flags))
                     .map(Arc::clone)
@@ -658,7 +637,7 @@ impl Tracking {
             }
         }
         for broadcast in &broadcasts {
-            sender.broadcast(broadcast, author);
+            delivery.broadcast(broadcast, author);
         }
     }
 

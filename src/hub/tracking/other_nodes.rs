@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 
 use super::{PendingInvalidations, Tracking};
 use crate::clients::{Client, flag};
-use crate::tracking::invalidation::{DeliveryContext, InvalidationSender};
+use crate::tracking::invalidation::DeliveryContext;
 use larder_base::lock::RwLock;
 use larder_store::keyspace::Keyspace;
 use larder_store::observe::invalidation::{ModifiedKey, ModifiedKeys};
@@ -150,12 +150,7 @@ impl Tracking {
         if changed.is_overflowed() {
             return self.invalidate_all_of(kind, delivery);
         }
-        self.broadcast(
-            &changed,
-            None,
-            flag::GATEWAY,
-            &mut InvalidationSender::new(delivery),
-        );
+        self.broadcast(&changed, None, flag::GATEWAY, delivery);
     }
 
     /// Invalidates all keys of the gateway clients that depend on feeds of this kind.
@@ -169,9 +164,8 @@ impl Tracking {
                 && client.has(flag::TRACKING)
                 && client.has(flag::TRACKING_BCAST) == (kind == FeedKind::Prefixes)
         });
-        let mut sender = InvalidationSender::new(delivery);
         for client in &clients {
-            sender.invalidate_all(client);
+            delivery.invalidate_all(client);
         }
     }
 }

@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_prefix_is_removed_with_its_last_client() {
-        let clients = crate::clients::Clients::new();
+        let clients = crate::clients::Clients::default();
         let new = || crate::clients::NewClient {
             peer: String::new(),
             local: String::new(),

@@ -11,7 +11,7 @@ use ahash::RandomState;
 
 use super::Tracking;
 use crate::clients::{Client, flag};
-use crate::tracking::invalidation::{DeliveryContext, InvalidationSender};
+use crate::tracking::invalidation::DeliveryContext;
 use larder_base::slot::Slot;
 
 /// Maximum number of lost keys that a client gets one by one; beyond it, all its keys are
@@ -73,12 +73,7 @@ impl Tracking {
         progress: &mut SlotLoss,
         delivery: &mut DeliveryContext<'_>,
     ) -> bool {
-        let SlotLoss {
-            keys_by_client,
-            remaining_clients: clients,
-            ..
-        } = progress;
-        let clients = clients.get_or_insert_with(|| {
+        let clients = progress.remaining_clients.get_or_insert_with(|| {
             let all = self.clients_by_id.read();
             let tracks = |(_, client): &(&u32, &Arc<Client>)| client.has(flag::TRACKING);
             all.iter()
@@ -86,15 +81,14 @@ impl Tracking {
                 .map(|(number, client)| (*number, Arc::clone(client)))
                 .collect()
         });
-        let mut sender = InvalidationSender::new(delivery);
         let rest = clients.len().saturating_sub(CLIENTS_PER_STEP);
         for (number, client) in clients.drain(rest..) {
-            let keys = keys_by_client.remove(&number).unwrap_or_default();
+            let keys = progress.keys_by_client.remove(&number).unwrap_or_default();
             // The table does not know the reads of clients in broadcasting mode.
             if client.has(flag::TRACKING_BCAST) || keys.len() > LOST_KEYS_MAX {
-                sender.invalidate_all(&client);
+                delivery.invalidate_all(&client);
             } else if !keys.is_empty() {
-                sender.invalidate_keys(&client, &keys);
+                delivery.invalidate_keys(&client, &keys);
             }
         }
         !clients.is_empty()

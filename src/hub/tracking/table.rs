@@ -200,7 +200,7 @@ impl TrackingTable {
     }
 
     fn entry(&self, at: u32) -> &TrackedKey {
-        &self.chunks[at as usize / CHUNK_ENTRIES][at as usize % CHUNK_ENTRIES]
+        entry_in(&self.chunks, at)
     }
 
     fn entry_mut(&mut self, at: u32) -> &mut TrackedKey {
@@ -257,20 +257,8 @@ impl TrackingTable {
         }
         self.youngest = at;
 
-        let Self {
-            index,
-            chunks,
-            hasher,
-            ..
-        } = self;
-        let hash_of = |&at: &u32| {
-            hasher.hash_one(
-                chunks[at as usize / CHUNK_ENTRIES][at as usize % CHUNK_ENTRIES]
-                    .key
-                    .bytes(),
-            )
-        };
-        index[Self::index_part(hash)].insert_unique(hash, at, hash_of);
+        let hash_of = |&at: &u32| self.hasher.hash_one(entry_in(&self.chunks, at).key.bytes());
+        self.index[Self::index_part(hash)].insert_unique(hash, at, hash_of);
 
         self.keys += 1;
         self.items += 1;
@@ -296,7 +284,7 @@ impl TrackingTable {
             more.insert(place, reader);
         }
         let items = entry.items() as isize - before.0 as isize;
-        self.heap_bytes = self.heap_bytes + entry_bytes(&self.chunks, at) - before.1;
+        self.heap_bytes = self.heap_bytes + self.entry(at).heap_bytes() - before.1;
         self.items = self.items.saturating_add_signed(items);
         CountDelta { keys: 0, items }
     }
@@ -327,14 +315,8 @@ impl TrackingTable {
             return None;
         }
         let hash = self.hasher.hash_one(key);
-        let Self { index, chunks, .. } = self;
-        let is_it = |&at: &u32| {
-            chunks[at as usize / CHUNK_ENTRIES][at as usize % CHUNK_ENTRIES]
-                .key
-                .bytes()
-                == key
-        };
-        let (at, _) = index[Self::index_part(hash)]
+        let is_it = |&at: &u32| entry_in(&self.chunks, at).key.bytes() == key;
+        let (at, _) = self.index[Self::index_part(hash)]
             .find_entry(hash, is_it)
             .ok()?
             .remove();
@@ -343,11 +325,7 @@ impl TrackingTable {
 
     /// Removes the oldest key.
     pub(crate) fn take_oldest(&mut self) -> Option<RemovedKey> {
-        if self.oldest == NONE {
-            None
-        } else {
-            Some(self.remove(self.oldest))
-        }
+        (self.oldest != NONE).then(|| self.remove(self.oldest))
     }
 
     /// Number of chunks. Entries stay in their chunk.
@@ -376,7 +354,7 @@ impl TrackingTable {
     /// left. Returns the change.
     pub(crate) fn sweep(&mut self, count: usize, is_gone: impl Fn(u32) -> bool) -> CountDelta {
         let before = (self.keys, self.items);
-        let end = self.chunks.len() * CHUNK_ENTRIES;
+        let end = self.capacity();
         for _ in 0..count.min(end) {
             if self.hand as usize >= end {
                 self.hand = 0;
@@ -393,9 +371,9 @@ impl TrackingTable {
         }
     }
 
-    /// Position of the sweep, and the number of entries.
-    pub(crate) fn hand(&self) -> (usize, usize) {
-        (self.hand as usize, self.chunks.len() * CHUNK_ENTRIES)
+    /// Number of entries, including the free ones.
+    pub(crate) fn capacity(&self) -> usize {
+        self.chunks.len() * CHUNK_ENTRIES
     }
 
     fn remove_disconnected(&mut self, at: u32, is_gone: &impl Fn(u32) -> bool) {
@@ -411,7 +389,7 @@ impl TrackingTable {
                 None => {
                     // `remove` subtracts the rest, which is the first reader.
                     entry.other_readers = None;
-                    self.heap_bytes = self.heap_bytes + entry_bytes(&self.chunks, at) - before.1;
+                    self.heap_bytes = self.heap_bytes + self.entry(at).heap_bytes() - before.1;
                     self.items -= before.0 - 1;
                     self.remove(at);
                     return;
@@ -427,7 +405,7 @@ impl TrackingTable {
             entry.other_readers = None;
         }
         let items = entry.items();
-        self.heap_bytes = self.heap_bytes + entry_bytes(&self.chunks, at) - before.1;
+        self.heap_bytes = self.heap_bytes + self.entry(at).heap_bytes() - before.1;
         self.items -= before.0 - items;
     }
 
@@ -449,7 +427,7 @@ impl TrackingTable {
 
     /// Frees an entry that is already removed from the index.
     fn unlink(&mut self, at: u32) -> RemovedKey {
-        self.heap_bytes -= entry_bytes(&self.chunks, at);
+        self.heap_bytes -= self.entry(at).heap_bytes();
         let vacant = TrackedKey {
             younger: self.free,
             ..TrackedKey::vacant()
@@ -517,6 +495,7 @@ impl TrackingTable {
     }
 }
 
-fn entry_bytes(chunks: &[EntryChunk], at: u32) -> usize {
-    chunks[at as usize / CHUNK_ENTRIES][at as usize % CHUNK_ENTRIES].heap_bytes()
+/// As [`TrackingTable::entry`], for callers that have borrowed the index.
+fn entry_in(chunks: &[EntryChunk], at: u32) -> &TrackedKey {
+    &chunks[at as usize / CHUNK_ENTRIES][at as usize % CHUNK_ENTRIES]
 }

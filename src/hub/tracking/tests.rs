@@ -182,7 +182,7 @@ impl Simulation {
         Self {
             keyspace,
             tracking,
-            clients: Clients::new(),
+            clients: Clients::default(),
             readers: Vec::new(),
             server: HashMap::new(),
             invalid: PendingInvalidations::default(),
@@ -579,7 +579,7 @@ fn many_lost_keys_cause_one_invalidation_of_all() {
 fn changes_on_other_nodes_concern_gateway_clients_only() {
     let keyspace = Keyspace::new(ShardMap::seeded(2, 1), Policy::AllkeysLru, 0, 1, NOW_MS);
     let tracking = Tracking::new(keyspace.shards());
-    let clients = Clients::new();
+    let clients = Clients::default();
     let join = |flags: u32, bcast: bool| {
         let new = NewClient {
             peer: String::new(),
