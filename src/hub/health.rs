@@ -101,16 +101,15 @@ impl Hub {
     /// A problem that only this process knows of. The reason calls it `subject`. It may be public,
     /// so it has no path.
     pub fn own_problem(&self, subject: &str) -> Option<Health> {
+        let down = |reason: String, next_step: &str| {
+            Some(Health::new(HealthStatus::Down, reason, next_step))
+        };
         let degraded = |reason: String, next_step: &str| {
             Some(Health::new(HealthStatus::Degraded, reason, next_step))
         };
 
         if let Some(progress) = self.persistence.load_progress(self.clock.unix_time()) {
-            return Some(Health::new(
-                HealthStatus::Down,
-                format!("{subject} is {progress}"),
-                "wait",
-            ));
+            return down(format!("{subject} is {progress}"), "wait");
         }
         if self.shutdown_signal.requested().is_some() {
             // Other nodes take over the slots of a cluster node, so its shutdown only degrades the
@@ -143,11 +142,10 @@ impl Hub {
         }
 
         if self.persistence.refusal().is_some() {
-            return Some(Health::new(
-                HealthStatus::Down,
-                "the primary refuses this replica",
+            return down(
+                "the primary refuses this replica".to_owned(),
                 "master_link_error in INFO has the cause; remove it, or run REPLICAOF NO ONE",
-            ));
+            );
         }
         degraded(
             self.persistence.replication_failure()?,

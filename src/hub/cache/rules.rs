@@ -125,14 +125,10 @@ impl Rules {
     }
 
     fn warn_of_overrides(&self, before: &RuleDefinitions, after: &RuleDefinitions) {
-        for (scope, options) in after
-            .iter()
-            .filter(|(scope, options)| before.get(scope) != Some(options))
-        {
-            if let Some(configured) = self
-                .configured
-                .get(scope)
-                .filter(|configured| *configured != options)
+        for (scope, options) in after {
+            if before.get(scope) != Some(options)
+                && let Some(configured) = self.configured.get(scope)
+                && configured != options
             {
                 warn!(
                     "PREFIX SET {scope}{options} overrides the configured rule {scope}{configured}; \

@@ -225,36 +225,27 @@ impl AdminOutcome {
 }
 
 /// Reason why an operator's request failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
+    #[error("the node is not a member of the cluster")]
     NotAMember,
     /// No other node can own the slots.
+    #[error("no other node can take the slots")]
     NoDrainTarget,
     /// No leader responded in time.
+    #[error("no leader responded; the change may still be applied")]
     NoLeader,
     /// The slot table does not allow the change.
+    #[error("{0}")]
     Rejected(ChangeError),
     /// A leader grants leases, so there is nothing to recover from.
+    #[error("the cluster has a leader, so there is nothing to recover from")]
     HasLeader,
     /// The Raft state could not be replaced.
+    #[error("{0}")]
     Recovery(String),
+    #[error("the node is shutting down")]
     Stopping,
-}
-
-impl fmt::Display for AdminError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotAMember => f.write_str("the node is not a member of the cluster"),
-            Self::NoDrainTarget => f.write_str("no other node can take the slots"),
-            Self::NoLeader => f.write_str("no leader responded; the change may still be applied"),
-            Self::Rejected(refusal) => write!(f, "{refusal}"),
-            Self::HasLeader => {
-                f.write_str("the cluster has a leader, so there is nothing to recover from")
-            }
-            Self::Recovery(why) => f.write_str(why),
-            Self::Stopping => f.write_str("the node is shutting down"),
-        }
-    }
 }
 
 /// A request and the channel for its result.

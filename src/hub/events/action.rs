@@ -44,6 +44,7 @@ struct Wording {
 
 impl Cause {
     fn wording(self) -> Wording {
+        let cut_off = |name| (EventKind::ClientCutOff, name, "cut off", "client");
         let (kind, name, verb, noun) = match self {
             Self::FlushAll => (EventKind::Flushed, "FLUSHALL", "removed", "key"),
             Self::FlushDb => (EventKind::Flushed, "FLUSHDB", "removed", "key"),
@@ -54,25 +55,10 @@ impl Cause {
             Self::AclSetUser => (EventKind::Changed, "ACL SETUSER", "set", "user"),
             Self::AclDelUser => (EventKind::Changed, "ACL DELUSER", "removed", "user"),
             Self::AclLoad => (EventKind::Changed, "ACL LOAD", "read", "file"),
-            Self::ClientKill => (EventKind::ClientCutOff, "CLIENT KILL", "cut off", "client"),
-            Self::OutputLimit => (
-                EventKind::ClientCutOff,
-                "client-output-buffer-limit",
-                "cut off",
-                "client",
-            ),
-            Self::QueryLimit => (
-                EventKind::ClientCutOff,
-                "client-query-buffer-limit",
-                "cut off",
-                "client",
-            ),
-            Self::ClientsMemory => (
-                EventKind::ClientCutOff,
-                "maxmemory-clients",
-                "cut off",
-                "client",
-            ),
+            Self::ClientKill => cut_off("CLIENT KILL"),
+            Self::OutputLimit => cut_off("client-output-buffer-limit"),
+            Self::QueryLimit => cut_off("client-query-buffer-limit"),
+            Self::ClientsMemory => cut_off("maxmemory-clients"),
         };
         Wording {
             kind,

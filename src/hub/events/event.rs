@@ -107,6 +107,16 @@ impl Event {
         }
     }
 
+    /// Sets whether it needs attention.
+    pub fn warning_if(self, is_warning: bool) -> Self {
+        Self { is_warning, ..self }
+    }
+
+    /// Sets the name of the node that it is about.
+    pub fn about(self, node: String) -> Self {
+        Self { node, ..self }
+    }
+
     /// The time at which it has happened.
     pub fn at(&self) -> UnixTime {
         UnixTime::from_millis(self.at_ms)

@@ -97,8 +97,7 @@ impl Hub {
             self.events.own_events.fetch_add(1, Ordering::Relaxed)
         );
         let node = self.node_name();
-        let event = Event::new(id, self.clock.unix_time(), kind, text(&node));
-        Event { node, ..event }
+        Event::new(id, self.clock.unix_time(), kind, text(&node)).about(node)
     }
 
     /// Adds the start of this process. The server's log has a line of its own for that, with the
@@ -184,10 +183,7 @@ impl Hub {
             .admit(action, self.clock.mono_time())
         {
             let event = self.own_event(action.cause.kind(), |node| action.text(node));
-            let bare = Event {
-                is_warning: action.cause.is_limit(),
-                ..event
-            };
+            let bare = event.warning_if(action.cause.is_limit());
             let event = Event {
                 details: details(),
                 ..bare.clone()
@@ -208,10 +204,8 @@ impl Hub {
         let periods = self.events.flood_limit.lock().end_periods(now, is_last);
         for period in periods {
             let event = self.own_event(period.cause.kind(), |node| period.text(node, now));
-            self.events.record(Event {
-                is_warning: period.cause.is_limit(),
-                ..event
-            });
+            self.events
+                .record(event.warning_if(period.cause.is_limit()));
         }
     }
 
@@ -231,10 +225,8 @@ impl Hub {
             .update(evicted, self.clock.mono_time(), keys);
         if let Some(change) = change {
             let event = self.own_event(EventKind::EvictingYoungKeys, |node| change.text(node));
-            self.events.record(Event {
-                is_warning: matches!(change, Change::Began { .. }),
-                ..event
-            });
+            let has_begun = matches!(change, Change::Began { .. });
+            self.events.record(event.warning_if(has_begun));
         }
     }
 }

@@ -15,10 +15,7 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now: UnixTime) -> Vec<Even
     if after.recoveries() > before.recoveries() {
         let id = format!("recovered-{}", after.recoveries());
         let text = "an operator recovered the cluster after the loss of its quorum".to_owned();
-        events.push(Event {
-            is_warning: true,
-            ..Event::new(id, now, EventKind::Recovered, text)
-        });
+        events.push(Event::new(id, now, EventKind::Recovered, text).warning_if(true));
     }
 
     for old in &before.members {
@@ -51,10 +48,7 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now: UnixTime) -> Vec<Even
                     now,
                     "restarted after a crash, without its keys",
                 );
-                events.push(Event {
-                    is_warning: true,
-                    ..restart
-                });
+                events.push(restart.warning_if(true));
             }
             Some(old) if old.joined_at != new.joined_at => events.push(comeback(old, new, now)),
             Some(_) => {}
@@ -74,11 +68,9 @@ fn about(member: &Member, kind: EventKind, now: UnixTime, predicate: &str) -> Ev
         "{} ({}) {predicate}",
         member.name, member.client_address.host
     );
-    Event {
-        is_warning: kind == EventKind::Failed,
-        node: member.name.clone(),
-        ..Event::new(id, now, kind, text)
-    }
+    Event::new(id, now, kind, text)
+        .about(member.name.clone())
+        .warning_if(kind == EventKind::Failed)
 }
 
 fn join(after: &SlotTable, member: &Member, now: UnixTime) -> Event {

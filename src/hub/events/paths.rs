@@ -18,11 +18,9 @@ pub fn changes(before: &SlotTable, after: &SlotTable, now: UnixTime) -> Vec<Even
             path.to.id.short(),
             path.version
         );
-        Event {
-            is_warning,
-            node: path.from.name.clone(),
-            ..Event::new(id, now, kind, text)
-        }
+        Event::new(id, now, kind, text)
+            .about(path.from.name.clone())
+            .warning_if(is_warning)
     };
 
     let mut events = Vec::new();
@@ -72,9 +70,7 @@ fn change_of_sickness(table: &SlotTable, member: &Member, now: UnixTime) -> Even
             Event::new(id, now, EventKind::WellAgain, text)
         }
     };
-    Event {
-        is_warning: member.is_sick(),
-        node: member.name.clone(),
-        ..event
-    }
+    event
+        .about(member.name.clone())
+        .warning_if(member.is_sick())
 }

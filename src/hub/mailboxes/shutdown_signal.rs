@@ -88,13 +88,7 @@ impl ShutdownSignal {
 
     /// Aborts a shutdown. False if none is requested, or if it can no longer be aborted.
     pub fn abort(&self) -> bool {
-        let lower = |level| matches!(level, SAVING | GRACEFUL).then_some(NONE);
-        let aborted = self
-            .level
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, lower)
-            .is_ok();
-        self.changed.notify_waiters();
-        aborted
+        self.change_level(|level| matches!(level, SAVING | GRACEFUL).then_some(NONE))
     }
 
     /// Makes the shutdown irrevocable, without making it faster. False if it was aborted before.
@@ -108,13 +102,16 @@ impl ShutdownSignal {
     }
 
     fn raise(&self, least: u8) -> bool {
-        let raise = |level: u8| (level != NONE).then_some(level.max(least));
-        let is_requested = self
+        self.change_level(|level| (level != NONE).then_some(level.max(least)))
+    }
+
+    /// Replaces the level, unless `change` returns `None`. Returns whether it has done so.
+    fn change_level(&self, change: impl Fn(u8) -> Option<u8>) -> bool {
+        let result = self
             .level
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, raise)
-            .is_ok();
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, change);
         self.changed.notify_waiters();
-        is_requested
+        result.is_ok()
     }
 
     /// The mode of the requested shutdown.
@@ -144,20 +141,18 @@ impl ShutdownSignal {
 
     /// Waits for a request that is at least as fast as `least`.
     pub async fn wait_requested(&self, least: ShutdownMode) {
-        loop {
-            let changed = self.changed.notified();
-            if self.requested() >= Some(least) {
-                return;
-            }
-            changed.await;
-        }
+        self.wait_until(|mode| mode >= Some(least)).await;
     }
 
     /// Waits until no shutdown is requested.
     pub async fn wait_aborted(&self) {
+        self.wait_until(|mode| mode.is_none()).await;
+    }
+
+    async fn wait_until(&self, is_awaited: impl Fn(Option<ShutdownMode>) -> bool) {
         loop {
             let changed = self.changed.notified();
-            if self.requested().is_none() {
+            if is_awaited(self.requested()) {
                 return;
             }
             changed.await;

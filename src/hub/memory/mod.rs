@@ -27,6 +27,7 @@ impl Hub {
             .tick_curve(self.stats.reads(), now.as_millis());
         self.keyspace.tick_compression(now.as_millis());
 
+        let memory = &self.clients.memory;
         let share_bytes = config.shared_limit_bytes();
         self.tracking.set_max_bytes(share_bytes as usize);
         // One large script may exceed the share until the next one arrives. Other clients must not
@@ -36,19 +37,11 @@ impl Hub {
         } else {
             share_bytes
         });
-        self.clients
-            .memory
-            .set_shared_bytes(self.tracking.used_bytes() + script_bytes as usize);
+        memory.set_shared_bytes(self.tracking.used_bytes() + script_bytes as usize);
         let threads_bytes = self.scripting.lua_bytes() + self.keyspace.hot_values_bytes();
-        self.clients
-            .memory
-            .threads_bytes
-            .store(threads_bytes, Ordering::Relaxed);
+        memory.threads_bytes.store(threads_bytes, Ordering::Relaxed);
 
-        self.clients
-            .memory
-            .awaits_victims
-            .store(false, Ordering::Relaxed);
+        memory.awaits_victims.store(false, Ordering::Relaxed);
         self.balance_clients(&config);
 
         if !self.persistence.has(Restriction::Loading) {

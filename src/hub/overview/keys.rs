@@ -67,20 +67,12 @@ type KeyName = (usize, Name);
 
 /// Examines a new sample of the keys each time. It remembers the largest keys, so their list
 /// improves while it is watched.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct KeyExaminer {
-    rng: Rng,
     largest: Vec<KeyName>,
 }
 
 impl KeyExaminer {
-    pub fn new(rng: Rng) -> Self {
-        Self {
-            rng,
-            largest: Vec::new(),
-        }
-    }
-
     /// Examines the keys of this node. It waits for each shard, for which a script may take long.
     pub fn examine(&mut self, hub: &Hub) -> KeyUsage {
         let node = hub.node_name();
@@ -99,7 +91,8 @@ impl KeyExaminer {
 
         // A sampled entry stands for many others. These keys were chosen on purpose, so each stands
         // only for itself.
-        hub.keyspace.sample_entries(&mut self.rng, |entry| {
+        let mut rng = Rng::from_entropy();
+        hub.keyspace.sample_entries(&mut rng, |entry| {
             if entry.key.len() > KEY_MAX_BYTES || !measured.contains(&(entry.db, entry.key.into()))
             {
                 sums.add(entry);

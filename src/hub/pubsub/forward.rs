@@ -69,11 +69,9 @@ pub struct ForwardQueues {
     has_gateways: AtomicBool,
     /// Whether some of these gateways want keyspace events.
     has_event_receivers: AtomicBool,
-    outgoing: Mutex<BoundedQueue<Batch>>,
-    /// Notified when the queue is no longer empty.
-    outgoing_ready: Notify,
+    outgoing: SharedQueue<Batch>,
     /// Indexed by worker.
-    inboxes: Box<[Inbox]>,
+    inboxes: Box<[SharedQueue<(Scope, Bytes)>]>,
     pub counts: ForwardCounts,
 }
 
@@ -83,32 +81,46 @@ struct BoundedQueue<T> {
     bytes: usize,
 }
 
-impl<T> Default for BoundedQueue<T> {
+/// A queue that one task empties.
+#[derive(Debug)]
+struct SharedQueue<T> {
+    queue: Mutex<BoundedQueue<T>>,
+    /// Notified when the queue is no longer empty.
+    ready: Notify,
+}
+
+impl<T> Default for SharedQueue<T> {
     fn default() -> Self {
+        let items = VecDeque::new();
         Self {
-            items: VecDeque::new(),
-            bytes: 0,
+            queue: Mutex::new(BoundedQueue { items, bytes: 0 }),
+            ready: Notify::new(),
         }
     }
 }
 
-#[derive(Debug, Default)]
-struct Inbox {
-    queue: Mutex<BoundedQueue<(Scope, Bytes)>>,
-    ready: Notify,
+impl<T> SharedQueue<T> {
+    /// Waits for the next item, whose bytes `size` gives. It is cancel safe.
+    async fn next(&self, size: impl Fn(&T) -> usize) -> T {
+        loop {
+            {
+                let mut queue = self.queue.lock();
+                if let Some(item) = queue.items.pop_front() {
+                    queue.bytes -= size(&item);
+                    return item;
+                }
+            }
+            self.ready.notified().await;
+        }
+    }
 }
 
 impl ForwardQueues {
     /// Queues for a node without peers, with one inbox per worker.
     pub fn new(workers: usize) -> Self {
         Self {
-            has_peers: AtomicBool::new(false),
-            has_gateways: AtomicBool::new(false),
-            has_event_receivers: AtomicBool::new(false),
-            outgoing: Mutex::default(),
-            outgoing_ready: Notify::new(),
-            inboxes: (0..workers).map(|_| Inbox::default()).collect(),
-            counts: ForwardCounts::default(),
+            inboxes: (0..workers).map(|_| SharedQueue::default()).collect(),
+            ..Self::default()
         }
     }
 
@@ -142,7 +154,7 @@ impl ForwardQueues {
             return;
         }
         let was_empty = {
-            let mut queue = self.outgoing.lock();
+            let mut queue = self.outgoing.queue.lock();
             if queue.bytes + length > PUBSUB_QUEUE_BYTES {
                 drop(queue);
                 self.counts.dropped.fetch_add(1, Ordering::Relaxed);
@@ -165,7 +177,7 @@ impl ForwardQueues {
             was_empty
         };
         if was_empty {
-            self.outgoing_ready.notify_one();
+            self.outgoing.ready.notify_one();
         }
     }
 
@@ -189,19 +201,7 @@ impl ForwardQueues {
 
     /// Waits for the next batch for other nodes. For a single task; cancel safe.
     pub async fn next_outgoing(&self) -> Batch {
-        loop {
-            if let Some(batch) = self.take_outgoing() {
-                return batch;
-            }
-            self.outgoing_ready.notified().await;
-        }
-    }
-
-    fn take_outgoing(&self) -> Option<Batch> {
-        let mut queue = self.outgoing.lock();
-        let batch = queue.items.pop_front()?;
-        queue.bytes -= batch.records.len();
-        Some(batch)
+        self.outgoing.next(|batch| batch.records.len()).await
     }
 
     /// Queues records from another node for delivery; false if there is no room.
@@ -212,9 +212,7 @@ impl ForwardQueues {
         let Some(at) = number.checked_rem(self.inboxes.len() as u64) else {
             return false;
         };
-        let Some(inbox) = self.inboxes.get(at as usize) else {
-            return false;
-        };
+        let inbox = &self.inboxes[at as usize];
         {
             let mut queue = inbox.queue.lock();
             if queue.bytes + records.len() > PUBSUB_QUEUE_BYTES {
@@ -233,21 +231,7 @@ impl ForwardQueues {
         let Some(inbox) = self.inboxes.get(worker) else {
             return std::future::pending().await;
         };
-        loop {
-            if let Some(records) = inbox.take() {
-                return records;
-            }
-            inbox.ready.notified().await;
-        }
-    }
-}
-
-impl Inbox {
-    fn take(&self) -> Option<(Scope, Bytes)> {
-        let mut queue = self.queue.lock();
-        let (scope, records) = queue.items.pop_front()?;
-        queue.bytes -= records.len();
-        Some((scope, records))
+        inbox.next(|(_, records)| records.len()).await
     }
 }
 

@@ -9,7 +9,7 @@
 //! a shard lock. A listener must not block, and must not lock a shard.
 
 use std::iter::repeat_with;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use smallvec::SmallVec;
 
@@ -132,18 +132,23 @@ impl Drop for Delivery<'_> {
     }
 }
 
+/// The inputs from which the enabled event classes follow.
+#[derive(Default)]
+struct Interest {
+    configured_classes: u32,
+    /// Whether any client can receive events.
+    has_subscribers: bool,
+    /// Whether the gateway of another node wants events.
+    has_remote_receivers: bool,
+}
+
 /// The listeners and the enabled event classes.
 pub struct EventDispatcher {
     /// Bits of [`KeyspaceEvents`]; 0 without listeners.
     enabled_classes: AtomicU32,
-    configured_classes: AtomicU32,
-    /// Whether any client can receive events.
-    has_subscribers: AtomicBool,
-    /// Whether the gateway of another node wants events.
-    has_remote_receivers: AtomicBool,
     listeners: RwLock<Vec<EventListener>>,
-    /// Serialises changes of the enabled classes.
-    update_lock: Mutex<()>,
+    /// Its lock serialises changes of the enabled classes.
+    interest: Mutex<Interest>,
     /// Indexed by shard.
     queues: Box<[Queue]>,
 }
@@ -152,11 +157,8 @@ impl Default for EventDispatcher {
     fn default() -> Self {
         Self {
             enabled_classes: AtomicU32::default(),
-            configured_classes: AtomicU32::default(),
-            has_subscribers: AtomicBool::default(),
-            has_remote_receivers: AtomicBool::default(),
             listeners: RwLock::default(),
-            update_lock: Mutex::default(),
+            interest: Mutex::default(),
             queues: repeat_with(Queue::default).take(SHARDS_MAX).collect(),
         }
     }
@@ -171,9 +173,7 @@ impl EventDispatcher {
 
     /// Applies `notify-keyspace-events`.
     pub fn configure(&self, keyspace: &Keyspace, events: KeyspaceEvents) {
-        self.update(keyspace, || {
-            self.configured_classes.store(events.0, Ordering::Relaxed)
-        });
+        self.update(keyspace, |interest| interest.configured_classes = events.0);
     }
 
     /// Adds a listener and enables the configured event classes for it.
@@ -190,28 +190,24 @@ impl EventDispatcher {
 
     /// Sets whether any client can receive events.
     pub(crate) fn set_has_subscribers(&self, keyspace: &Keyspace, has_subscribers: bool) {
-        self.update(keyspace, || {
-            self.has_subscribers
-                .store(has_subscribers, Ordering::Relaxed)
+        self.update(keyspace, |interest| {
+            interest.has_subscribers = has_subscribers
         });
     }
 
     /// Sets whether the gateway of another node wants events. If so, they are recorded also without
     /// a subscriber here.
     pub fn set_has_remote_receivers(&self, keyspace: &Keyspace, has_receivers: bool) {
-        self.update(keyspace, || {
-            self.has_remote_receivers
-                .store(has_receivers, Ordering::Relaxed)
+        self.update(keyspace, |interest| {
+            interest.has_remote_receivers = has_receivers
         });
     }
 
-    fn update(&self, keyspace: &Keyspace, change: impl FnOnce()) {
-        let _guard = self.update_lock.lock();
-        change();
-        let has_subscribers = self.has_subscribers.load(Ordering::Relaxed)
-            || self.has_remote_receivers.load(Ordering::Relaxed);
-        let enabled = if has_subscribers {
-            self.configured_classes.load(Ordering::Relaxed)
+    fn update(&self, keyspace: &Keyspace, change: impl FnOnce(&mut Interest)) {
+        let mut interest = self.interest.lock();
+        change(&mut interest);
+        let enabled = if interest.has_subscribers || interest.has_remote_receivers {
+            interest.configured_classes
         } else {
             0
         };

@@ -92,20 +92,18 @@ pub struct PubSub {
     /// See [`Self::has_departed`].
     has_departed: AtomicBool,
     clients: AtomicUsize,
-    published: AtomicU64,
-    delivered: AtomicU64,
-    dropped: AtomicU64,
+    pub counts: PubSubCounts,
 }
 
 /// Message counts since the start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub struct PubSubCounts {
     /// Messages passed to this node's subscribers, even without any.
-    pub published: u64,
+    pub published: AtomicU64,
     /// Messages queued to subscribers, once per recipient.
-    pub delivered: u64,
+    pub delivered: AtomicU64,
     /// Subscribers disconnected because they read too slowly.
-    pub dropped: u64,
+    pub dropped: AtomicU64,
 }
 
 impl PubSub {
@@ -267,13 +265,14 @@ impl PubSub {
 
     /// Counts a subscriber that was disconnected because it reads too slowly.
     pub fn record_dropped_client(&self) {
-        self.dropped.fetch_add(1, Ordering::Relaxed);
+        self.counts.dropped.fetch_add(1, Ordering::Relaxed);
     }
 
     fn record_delivery(&self, receivers: usize) {
-        self.published.fetch_add(1, Ordering::Relaxed);
+        self.counts.published.fetch_add(1, Ordering::Relaxed);
         if receivers > 0 {
-            self.delivered
+            self.counts
+                .delivered
                 .fetch_add(receivers as u64, Ordering::Relaxed);
         }
     }
@@ -281,15 +280,6 @@ impl PubSub {
     /// Number of clients with at least one subscription.
     pub fn clients(&self) -> usize {
         self.clients.load(Ordering::Relaxed)
-    }
-
-    /// Message counts since the start.
-    pub fn counts(&self) -> PubSubCounts {
-        PubSubCounts {
-            published: self.published.load(Ordering::Relaxed),
-            delivered: self.delivered.load(Ordering::Relaxed),
-            dropped: self.dropped.load(Ordering::Relaxed),
-        }
     }
 
     /// Number of channels or patterns of a kind with subscribers.

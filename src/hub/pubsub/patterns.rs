@@ -112,18 +112,15 @@ impl SubscriptionTable for Patterns {
         if let Some(set) = self.find(name) {
             return set;
         }
-        let PatternIndex {
-            by_prefix: by_beginning,
-            prefix_lengths: lengths,
-        } = &mut *self.index.write();
+        let index = &mut *self.index.write();
         let begin = literal_prefix(name);
-        let alike = by_beginning.entry(begin.into()).or_default();
+        let alike = index.by_prefix.entry(begin.into()).or_default();
         // Another thread may have added it first.
         if let Some(set) = alike.get(name) {
             return Arc::clone(set);
         }
         if alike.is_empty() {
-            *lengths.entry(begin.len()).or_default() += 1;
+            *index.prefix_lengths.entry(begin.len()).or_default() += 1;
         }
         let set = Arc::new(SubscriberSet::new(name));
         alike.insert(name.into(), Arc::clone(&set));
@@ -132,12 +129,9 @@ impl SubscriptionTable for Patterns {
     }
 
     fn remove_set(&self, set: &Arc<SubscriberSet>) {
-        let PatternIndex {
-            by_prefix: by_beginning,
-            prefix_lengths: lengths,
-        } = &mut *self.index.write();
+        let index = &mut *self.index.write();
         let begin = literal_prefix(set.name());
-        let Some(alike) = by_beginning.get_mut(begin) else {
+        let Some(alike) = index.by_prefix.get_mut(begin) else {
             return;
         };
         if !alike
@@ -151,11 +145,11 @@ impl SubscriptionTable for Patterns {
         if !alike.is_empty() {
             return;
         }
-        by_beginning.remove(begin);
-        if let Some(count) = lengths.get_mut(&begin.len()) {
+        index.by_prefix.remove(begin);
+        if let Some(count) = index.prefix_lengths.get_mut(&begin.len()) {
             *count -= 1;
             if *count == 0 {
-                lengths.remove(&begin.len());
+                index.prefix_lengths.remove(&begin.len());
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use proptest::prelude::{Just, ProptestConfig, Strategy, prop_assert_eq, prop_oneof, proptest};
 
@@ -29,7 +29,7 @@ const NO_LIMITS: OutputLimits = {
 };
 
 fn clients(count: usize) -> Vec<Arc<Client>> {
-    let all = Clients::new();
+    let all = Clients::default();
     let new = || NewClient {
         peer: String::new(),
         local: String::new(),
@@ -104,9 +104,14 @@ fn each_protocol_and_pattern_has_its_frame() {
         2
     );
     assert_eq!(text(&clients[0]), "");
-    let counts = pubsub.counts();
+    let counts = &pubsub.counts;
+    let get = |count: &AtomicU64| count.load(Ordering::Relaxed);
     assert_eq!(
-        (counts.published, counts.delivered, counts.dropped),
+        (
+            get(&counts.published),
+            get(&counts.delivered),
+            get(&counts.dropped)
+        ),
         (2, 6, 0)
     );
 }

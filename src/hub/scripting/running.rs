@@ -236,23 +236,13 @@ impl RunningScripts {
     /// No script of this kind runs, or it has written already.
     pub fn kill(&self, kind: ScriptKind) -> Result<(), Error> {
         let runs = self.scripts.lock();
-        let slow: Vec<&Arc<RunningScript>> = runs
-            .iter()
-            .filter(|run| run.kind == kind && run.over_threshold.load(Ordering::Relaxed))
-            .collect();
-        if !slow.is_empty() {
-            let outcomes: Vec<Result<(), Error>> = slow.iter().map(|run| run.kill()).collect();
-            return outcomes
-                .iter()
-                .find(|outcome| outcome.is_ok())
-                .unwrap_or(&outcomes[0])
-                .clone();
+        let of_kind = || runs.iter().filter(|run| run.kind == kind);
+        let slow = of_kind().filter(|run| run.over_threshold.load(Ordering::Relaxed));
+        // Each of them is tried, and one success is enough.
+        if let Some(outcome) = slow.map(|run| run.kill()).reduce(Result::or) {
+            return outcome;
         }
-        match runs
-            .iter()
-            .filter(|run| run.kind == kind)
-            .min_by_key(|run| run.started_at)
-        {
+        match of_kind().min_by_key(|run| run.started_at) {
             Some(run) => run.kill(),
             None => Err(runs.first().map_or(Error::NotBusy, |run| {
                 if run.has_written() {

@@ -31,13 +31,10 @@ impl Reloads {
 
     /// The name of each kind of file, and whether its last reload has failed.
     pub fn failures(&self) -> Vec<(&'static str, bool)> {
-        NAMES
-            .into_iter()
-            .zip(
-                self.0
-                    .iter()
-                    .map(|has_failed| has_failed.load(Ordering::Relaxed)),
-            )
-            .collect()
+        let failures = self
+            .0
+            .iter()
+            .map(|has_failed| has_failed.load(Ordering::Relaxed));
+        NAMES.into_iter().zip(failures).collect()
     }
 }

@@ -256,16 +256,13 @@ impl Loss {
 }
 
 fn disconnect_after_loss(clients: &Clients, caller: u64, before: &UserMap, after: &UserMap) {
-    let losses: BTreeMap<&String, Loss> = before
-        .iter()
-        .map(|(name, earlier)| {
-            (
-                name,
-                Loss::between(earlier, after.get(name).map(Arc::as_ref)),
-            )
-        })
-        .filter(|(_, loss)| *loss != Loss::default())
-        .collect();
+    let mut losses = BTreeMap::new();
+    for (name, earlier) in before {
+        let loss = Loss::between(earlier, after.get(name).map(Arc::as_ref));
+        if loss != Loss::default() {
+            losses.insert(name, loss);
+        }
+    }
     if losses.is_empty() {
         return;
     }

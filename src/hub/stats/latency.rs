@@ -33,12 +33,11 @@ pub struct LatencyEvent {
 impl LatencyEvent {
     fn add(&mut self, sample: LatencySample) {
         self.longest_ms = self.longest_ms.max(sample.took_ms);
-        match self.samples.back_mut() {
-            Some(last) if last.at_seconds == sample.at_seconds => {
-                last.took_ms = last.took_ms.max(sample.took_ms);
-                return;
-            }
-            _ => {}
+        if let Some(last) = self.samples.back_mut()
+            && last.at_seconds == sample.at_seconds
+        {
+            last.took_ms = last.took_ms.max(sample.took_ms);
+            return;
         }
         if self.samples.len() == SAMPLES_MAX {
             self.samples.pop_front();
@@ -101,9 +100,7 @@ impl LatencyMonitor {
     /// Removes the events for which `forget` is true, and returns their number.
     pub fn reset(&self, forget: impl Fn(&str) -> bool) -> usize {
         let mut events = self.events.lock();
-        let before = events.len();
-        events.retain(|event| !forget(event.name));
-        before - events.len()
+        events.extract_if(.., |event| forget(event.name)).count()
     }
 }
 

@@ -119,31 +119,31 @@ impl Stats {
         recent.commands
     }
 
+    /// The sum of one number over all threads.
+    pub fn sum(&self, read: impl Fn(&WorkerStats) -> u64) -> u64 {
+        self.threads().map(read).sum()
+    }
+
     /// Number of changes to keys since the start.
     pub fn changes(&self) -> u64 {
-        self.threads().map(|stats| stats.keys_changed.get()).sum()
+        self.sum(|stats| stats.keys_changed.get())
     }
 
     /// Number of commands that were answered with MOVED since the start.
     pub fn redirects(&self) -> u64 {
-        self.threads().map(|stats| stats.redirects.get()).sum()
+        self.sum(|stats| stats.redirects.get())
     }
 
     /// Number of requests of clients and gateways since the start whose slot another node owns.
     pub fn misdirected(&self) -> u64 {
-        self.threads()
-            .map(|stats| stats.redirects.get() + stats.link_redirects.get())
-            .sum()
+        self.sum(|stats| stats.redirects.get() + stats.link_redirects.get())
     }
 
     /// Hits and misses since the start.
     pub(crate) fn reads(&self) -> ReadTotals {
         ReadTotals {
-            hits: self.threads().map(|stats| stats.keyspace_hits.get()).sum(),
-            misses: self
-                .threads()
-                .map(|stats| stats.keyspace_misses.get())
-                .sum(),
+            hits: self.sum(|stats| stats.keyspace_hits.get()),
+            misses: self.sum(|stats| stats.keyspace_misses.get()),
         }
     }
 

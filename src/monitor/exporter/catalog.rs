@@ -392,13 +392,13 @@ catalog! {
         Counter "larder_pubsub_published_messages_total" []
             "Messages published to this node's subscribers, including keyspace events, even without any \
              subscriber."
-            |now| now.hub.pubsub.counts().published;
+            |now| &now.hub.pubsub.counts.published;
         Counter "larder_pubsub_delivered_messages_total" []
             "Messages queued to subscribers, counted once per recipient."
-            |now| now.hub.pubsub.counts().delivered;
+            |now| &now.hub.pubsub.counts.delivered;
         Counter "larder_pubsub_dropped_clients_total" []
             "Subscribers disconnected because they read their messages too slowly."
-            |now| now.hub.pubsub.counts().dropped;
+            |now| &now.hub.pubsub.counts.dropped;
     }
     InCluster {
         Gauge "larder_cluster_members" []

@@ -37,7 +37,6 @@ use tokio::time::{sleep, timeout};
 use crate::overview::gain::GainEstimator;
 use crate::overview::history::{History, RECENT};
 use crate::overview::merge::{OwnView, Reports};
-use larder_base::rng::Rng;
 use larder_base::wait::WakeEvent;
 use larder_cluster_rules::removal_forecast::Step;
 use larder_hub::Hub;
@@ -116,8 +115,8 @@ async fn make_reports(hub: &Arc<Hub>, history: &RefCell<History>) {
 /// matters most then.
 #[derive(Default)]
 struct Examination {
-    /// `None` before the first examination, and while one runs.
-    examiner: Option<KeyExaminer>,
+    /// A running examination takes it, and returns it at its end.
+    examiner: KeyExaminer,
     running: Option<JoinHandle<(KeyExaminer, KeyUsage)>>,
     usage: KeyUsage,
 }
@@ -126,10 +125,7 @@ impl Examination {
     async fn latest(&mut self, hub: &Arc<Hub>) -> KeyUsage {
         let running = self.running.get_or_insert_with(|| {
             let hub = Arc::clone(hub);
-            let mut examiner = self
-                .examiner
-                .take()
-                .unwrap_or_else(|| KeyExaminer::new(Rng::from_entropy()));
+            let mut examiner = std::mem::take(&mut self.examiner);
             spawn_blocking(move || {
                 let usage = examiner.examine(&hub);
                 (examiner, usage)
@@ -139,7 +135,7 @@ impl Examination {
             self.running = None;
             // A panic was already reported by its thread.
             if let Ok((examiner, usage)) = ended {
-                self.examiner = Some(examiner);
+                self.examiner = examiner;
                 self.usage = usage;
             }
         }
