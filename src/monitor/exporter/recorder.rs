@@ -8,6 +8,8 @@
 //! also in `record_many`, so a scrape would cost time and memory for every command since the start.
 //! Histograms therefore go directly to the functions with which the recorder writes its own.
 
+use std::fmt::Display;
+
 use metrics::{Key, Label, Level, Metadata, Recorder};
 use metrics_exporter_prometheus::formatting::{
     write_help_line, write_metric_line, write_type_line,
@@ -20,8 +22,6 @@ use larder_base::sort::ColdSort;
 
 /// The origin of a series, which Prometheus's recorder ignores.
 const METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
-/// The label `le` of a line that is no bucket.
-const NO_BOUND: Option<(&str, f64)> = None;
 
 /// The page with these metrics, ordered by name and labels.
 pub(crate) fn render<'a>(metrics: impl IntoIterator<Item = (&'a Metric, Vec<Series>)>) -> String {
@@ -93,45 +93,17 @@ fn description(metric: &Metric) -> String {
 fn write_histogram(text: &mut String, key: &Key, histogram: &Histogram) {
     let name = key.name();
     let labels = LabelSet::from_key_and_global(key, &Default::default());
+    let mut write_line = |suffix, bound: Option<&dyn Display>, value: &dyn Display| {
+        let bound = bound.map(|bound| ("le", bound));
+        write_metric_line(text, name, Some(suffix), &labels, bound, value, None);
+    };
     for (bound, below) in &histogram.buckets {
-        write_metric_line(
-            text,
-            name,
-            Some("bucket"),
-            &labels,
-            Some(("le", bound)),
-            below,
-            None,
-        );
+        write_line("bucket", Some(bound), below);
     }
-    write_metric_line(
-        text,
-        name,
-        Some("bucket"),
-        &labels,
-        Some(("le", "+Inf")),
-        histogram.count,
-        None,
-    );
+    write_line("bucket", Some(&"+Inf"), &histogram.count);
 
-    write_metric_line(
-        text,
-        name,
-        Some("sum"),
-        &labels,
-        NO_BOUND,
-        histogram.sum,
-        None,
-    );
-    write_metric_line(
-        text,
-        name,
-        Some("count"),
-        &labels,
-        NO_BOUND,
-        histogram.count,
-        None,
-    );
+    write_line("sum", None, &histogram.sum);
+    write_line("count", None, &histogram.count);
 }
 
 /// Sorts the lines of one metric. `# HELP` and `# TYPE` sort before every name.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::exporter::evictions::EvictionsByPolicy;
-use crate::exporter::series::{Series, Value};
+use crate::exporter::series::{Series, Value, by_label};
 use larder_base::lock::Mutex;
 use larder_cluster_rules::health::Health;
 use larder_cluster_rules::routing::RoutingView;
@@ -92,18 +92,13 @@ impl<'a> Scrape<'a> {
 
     /// A series for each database.
     pub(crate) fn by_database(&self, read: fn(&DatabaseCounts) -> u64) -> Vec<Series> {
-        let databases = self.databases.iter().enumerate();
-        databases
-            .map(|(number, keys)| Series::new([number], read(keys)))
-            .collect()
+        by_label(self.databases.iter().map(read).enumerate())
     }
 
     /// A series for each worker.
     pub(crate) fn by_worker<V: Into<Value>>(&self, read: fn(&WorkerStats) -> V) -> Vec<Series> {
-        let workers = self.hub.stats.workers.iter().enumerate();
-        workers
-            .map(|(number, stats)| Series::new([number], read(stats)))
-            .collect()
+        let workers = self.hub.stats.workers.iter();
+        by_label(workers.map(|stats| read(stats)).enumerate())
     }
 
     /// A series for each prefix rule, with the labels `prefix` and `db`.
@@ -124,8 +119,7 @@ impl<'a> Scrape<'a> {
     /// A series for each command that was used; subcommands as `client|list`.
     pub(crate) fn by_command<V: Into<Value>>(&self, read: fn(&CommandTotals) -> V) -> Vec<Series> {
         let used = self.commands().filter(|(_, totals)| totals.is_used());
-        used.map(|(name, totals)| Series::new([name], read(totals)))
-            .collect()
+        by_label(used.map(|(name, totals)| (name, read(totals))))
     }
 
     /// The sum of the calls of these commands.

@@ -59,6 +59,7 @@ impl PageAccess {
             address,
             local,
             has_certificate,
+            ..
         } = viewer.peer;
         let is_admitted = hub.has_client_port_for(Visitor {
             from: address.ip(),

@@ -287,11 +287,7 @@ impl Pages {
         });
         match rendered.await {
             Ok(text) => response(StatusCode::OK, EXPOSITION, text),
-            Err(_) => response(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                TEXT,
-                "see the server's log\n",
-            ),
+            Err(_) => text_response(StatusCode::INTERNAL_SERVER_ERROR, "see the server's log\n"),
         }
     }
 
@@ -299,54 +295,29 @@ impl Pages {
         match (self.sources.overview)(viewer).await {
             Ok(json) => response(StatusCode::OK, JSON, json),
             // Without the header WWW-Authenticate, the browser leaves the dialogue to the page.
-            Err(refusal) => response(refusal.status(), TEXT, format!("{refusal}\n")),
+            Err(refusal) => text_response(refusal.status(), format!("{refusal}\n")),
         }
     }
 }
 
-/// The other end of a connection.
-#[derive(Clone, Copy)]
-struct Peer {
-    ends: HttpPeer,
-    /// It has presented a certificate, or needs none.
-    may_read: bool,
-}
-
 async fn connection(socket: TcpStream, address: SocketAddr, pages: Pages) {
     let served = async {
-        let ends = HttpPeer {
+        let mut peer = HttpPeer {
             address,
             local: socket.local_addr()?,
             has_certificate: false,
+            may_read: true,
         };
         let tls = (pages.sources.tls)()
             .and_then(|tls| Some((tls.metrics.clone()?, tls.files.requires_certificate())));
         let Some((config, requires_certificate)) = tls else {
-            return respond(
-                socket,
-                &pages,
-                Peer {
-                    ends,
-                    may_read: true,
-                },
-            )
-            .await;
+            return respond(socket, &pages, peer).await;
         };
 
         let socket = TlsAcceptor::from(config).accept(socket).await?;
-        let ends = HttpPeer {
-            has_certificate: socket.get_ref().1.peer_certificates().is_some(),
-            ..ends
-        };
-        respond(
-            socket,
-            &pages,
-            Peer {
-                ends,
-                may_read: !requires_certificate || ends.has_certificate,
-            },
-        )
-        .await
+        peer.has_certificate = socket.get_ref().1.peer_certificates().is_some();
+        peer.may_read = !requires_certificate || peer.has_certificate;
+        respond(socket, &pages, peer).await
     };
 
     match timeout(Duration::from_millis(HTTP_CONNECTION_MAX_MS), served).await {
@@ -359,7 +330,7 @@ async fn connection(socket: TcpStream, address: SocketAddr, pages: Pages) {
 async fn respond(
     socket: impl AsyncRead + AsyncWrite + Unpin,
     pages: &Pages,
-    peer: Peer,
+    peer: HttpPeer,
 ) -> io::Result<()> {
     let service = service_fn(|request: Request<Incoming>| async move {
         Ok::<_, Infallible>(route(request, pages, peer).await)
@@ -374,9 +345,9 @@ async fn respond(
     connection.await.map_err(io::Error::other)
 }
 
-async fn route(request: Request<Incoming>, pages: &Pages, peer: Peer) -> Response<Full<Bytes>> {
+async fn route(request: Request<Incoming>, pages: &Pages, peer: HttpPeer) -> Response<Full<Bytes>> {
     if request.method() != Method::GET && request.method() != Method::HEAD {
-        let mut refusal = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET and HEAD\n");
+        let mut refusal = text_response(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD\n");
         refusal
             .headers_mut()
             .insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
@@ -384,23 +355,16 @@ async fn route(request: Request<Incoming>, pages: &Pages, peer: Peer) -> Respons
     }
 
     match request.uri().path() {
-        "/metrics" | "/overview.json" if !peer.may_read => response(
-            StatusCode::FORBIDDEN,
-            TEXT,
-            "present a client certificate\n",
-        ),
-        "/metrics" => pages.metrics().await,
-        "/overview.json" => {
-            pages
-                .overview(Viewer::of(peer.ends, request.headers()))
-                .await
+        "/metrics" | "/overview.json" if !peer.may_read => {
+            text_response(StatusCode::FORBIDDEN, "present a client certificate\n")
         }
-        "/healthz" => response(StatusCode::OK, TEXT, "alive\n"),
+        "/metrics" => pages.metrics().await,
+        "/overview.json" => pages.overview(Viewer::of(peer, request.headers())).await,
+        "/healthz" => text_response(StatusCode::OK, "alive\n"),
         "/readyz" => match (pages.sources.readiness)() {
-            Ok(()) => response(StatusCode::OK, TEXT, "ready\n"),
-            Err(reason) => response(
+            Ok(()) => text_response(StatusCode::OK, "ready\n"),
+            Err(reason) => text_response(
                 StatusCode::SERVICE_UNAVAILABLE,
-                TEXT,
                 format!("not ready: {reason}\n"),
             ),
         },
@@ -410,9 +374,13 @@ async fn route(request: Request<Incoming>, pages: &Pages, peer: Peer) -> Respons
                 HeaderValue::from_static(asset.content_type),
                 asset.body,
             ),
-            None => response(StatusCode::NOT_FOUND, TEXT, "not found; see /\n"),
+            None => text_response(StatusCode::NOT_FOUND, "not found; see /\n"),
         },
     }
+}
+
+fn text_response(status: StatusCode, text: impl Into<Bytes>) -> Response<Full<Bytes>> {
+    response(status, TEXT, text)
 }
 
 fn response(

@@ -16,6 +16,8 @@ pub(crate) struct HttpPeer {
     pub local: SocketAddr,
     /// It has presented a valid client certificate.
     pub has_certificate: bool,
+    /// It has presented a certificate, or needs none.
+    pub may_read: bool,
 }
 
 /// The sender of a request.

@@ -5,6 +5,7 @@
 //! The results may be public. They contain no secret, no path and no prefix of a key.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -19,7 +20,7 @@ use larder_config::tls::EXPIRY_WARNING_MS;
 use larder_hub::Hub;
 use larder_hub::events::{Event, losses};
 use larder_hub::overview::model::Check;
-use larder_hub::overview::report::{Certificate, DiskRoom, Refusals, Setup, Snapshot};
+use larder_hub::overview::report::{Certificate, DiskRoom, Refusals, Report, Setup, Snapshot};
 
 /// Nodes, zones or parameters that a finding names in one list. It counts the others.
 const LISTED_MAX: usize = 3;
@@ -118,18 +119,10 @@ fn shared_settings(config: &Config) -> BTreeMap<String, String> {
     settings
 }
 
-/// A node that has answered.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct CheckedNode<'a> {
-    pub name: &'a str,
-    pub setup: &'a Setup,
-    pub disk: Option<DiskRoom>,
-    pub filling_databases: &'a [usize],
-}
-
-/// Runs the checks that apply, and returns the failed ones first. A single server is no `cluster`.
+/// Runs the checks that apply to the nodes that have answered, and returns the failed ones first. A
+/// single server is no `cluster`.
 pub(crate) fn run(
-    nodes: &[CheckedNode<'_>],
+    nodes: &[Arc<Report>],
     cluster: Option<&Situation<'_>>,
     now_ms: u64,
 ) -> Vec<Check> {
@@ -155,7 +148,7 @@ pub(crate) fn check_losses(events: &[Event], now_ms: u64) -> Option<Check> {
     let finding = losses::describe_recent(events, UnixTime::from_millis(now_ms))?;
     let next_step = "See the cause with `larder events`, and write the keys again if they were no cache; \
         this notice ends after a day";
-    Some(failed("Lost keys", finding, next_step.to_owned()))
+    Some(failed("Lost keys", finding, next_step))
 }
 
 fn passed(subject: &str, finding: String) -> Check {
@@ -167,12 +160,12 @@ fn passed(subject: &str, finding: String) -> Check {
     }
 }
 
-fn failed(subject: &str, finding: String, next_step: String) -> Check {
+fn failed(subject: &str, finding: String, next_step: impl Into<String>) -> Check {
     Check {
         subject: subject.to_owned(),
         is_ok: false,
         finding,
-        next_step,
+        next_step: next_step.into(),
     }
 }
 
@@ -194,7 +187,7 @@ fn list(items: &[&str]) -> String {
 /// Shows the requests that were refused for their slots. Some applications catch that error and go
 /// on, for example without their rate limit. It is no matter of the cluster's health, because any
 /// client can cause it.
-fn check_refusals(nodes: &[CheckedNode<'_>], spread: usize, now_ms: u64) -> Option<Check> {
+fn check_refusals(nodes: &[Arc<Report>], spread: usize, now_ms: u64) -> Option<Check> {
     let mut names = Vec::new();
     let mut count = 0u64;
     let mut last_ms = 0;
@@ -202,7 +195,7 @@ fn check_refusals(nodes: &[CheckedNode<'_>], spread: usize, now_ms: u64) -> Opti
         if let Some(refusals) = node.setup.refusals
             && now_ms.saturating_sub(refusals.last_ms) < REFUSALS_SHOWN_MS
         {
-            names.push(node.name);
+            names.push(node.name.as_str());
             count = count.saturating_add(refusals.count);
             last_ms = last_ms.max(refusals.last_ms);
         }
@@ -226,15 +219,15 @@ fn check_refusals(nodes: &[CheckedNode<'_>], spread: usize, now_ms: u64) -> Opti
 }
 
 /// Names the whole databases that have filled a node, and these nodes; `None` if there are none.
-pub(crate) fn describe_filled(nodes: &[CheckedNode<'_>]) -> Option<String> {
+pub(crate) fn describe_filled(nodes: &[Arc<Report>]) -> Option<String> {
     let mut names = Vec::new();
     let mut databases: BTreeSet<usize> = BTreeSet::new();
     for node in nodes
         .iter()
-        .filter(|node| !node.filling_databases.is_empty())
+        .filter(|node| !node.usage.filling_databases.is_empty())
     {
-        names.push(node.name);
-        databases.extend(node.filling_databases);
+        names.push(node.name.as_str());
+        databases.extend(&node.usage.filling_databases);
     }
     names.cold_sort();
 
@@ -250,7 +243,7 @@ pub(crate) fn describe_filled(nodes: &[CheckedNode<'_>]) -> Option<String> {
 
 /// A full cache serves as it should, so this is no matter of the cluster's health. But the free
 /// memory of the other nodes hides it.
-fn check_databases(nodes: &[CheckedNode<'_>], spread: usize) -> Option<Check> {
+fn check_databases(nodes: &[Arc<Report>], spread: usize) -> Option<Check> {
     let finding = describe_filled(nodes)?;
     let next_step = format!(
         "If it needs more room, raise maxmemory there, move another database away, or keep a plain \
@@ -260,7 +253,7 @@ fn check_databases(nodes: &[CheckedNode<'_>], spread: usize) -> Option<Check> {
 }
 
 /// Shows the values of the first parameter that differs, and the names of the others.
-fn check_settings(nodes: &[CheckedNode<'_>]) -> Option<Check> {
+fn check_settings(nodes: &[Arc<Report>]) -> Option<Check> {
     if nodes.len() < 2 {
         return None;
     }
@@ -274,7 +267,7 @@ fn check_settings(nodes: &[CheckedNode<'_>]) -> Option<Check> {
                 .or_default()
                 .entry(value)
                 .or_default()
-                .push(node.name);
+                .push(node.name.as_str());
         }
     }
     parameters.retain(|_, values| values.len() > 1);
@@ -315,20 +308,21 @@ fn check_settings(nodes: &[CheckedNode<'_>]) -> Option<Check> {
     Some(failed("Settings", finding, next_step))
 }
 
-fn check_snapshots(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
+fn check_snapshots(nodes: &[Arc<Report>], now_ms: u64) -> Option<Check> {
     let snapshots = || {
         nodes
             .iter()
-            .filter_map(|node| Some((node.name, node.setup.snapshot?)))
+            .filter_map(|node| Some((node.name.as_str(), node.setup.snapshot?)))
     };
-    let failing: Vec<&str> = snapshots()
-        .filter(|(_, last)| last.has_failed)
-        .map(|(name, _)| name)
-        .collect();
+    let names_where = |is_meant: fn(&Snapshot) -> bool| -> Vec<&str> {
+        let meant = snapshots().filter(|(_, last)| is_meant(last));
+        meant.map(|(name, _)| name).collect()
+    };
+    let failing = names_where(|last| last.has_failed);
     if !failing.is_empty() {
         let finding = format!("The last snapshot has failed on {}", list(&failing));
         let next_step = "Remove the cause that the log names, then run BGSAVE there";
-        return Some(failed("Snapshot", finding, next_step.to_owned()));
+        return Some(failed("Snapshot", finding, next_step));
     }
 
     let (name, oldest) = snapshots().min_by_key(|(_, last)| last.saved_ms)?;
@@ -339,10 +333,7 @@ fn check_snapshots(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
         Some(age) if nodes.len() == 1 => format!("The snapshot is {age} old"),
         Some(age) => format!("The oldest snapshot is {age} old, on {name}"),
         None => {
-            let unsaved: Vec<&str> = snapshots()
-                .filter(|(_, last)| last.saved_ms.is_none())
-                .map(|(name, _)| name)
-                .collect();
+            let unsaved = names_where(|last| last.saved_ms.is_none());
             format!(
                 "No snapshot was saved since the start of {}",
                 list(&unsaved)
@@ -353,14 +344,14 @@ fn check_snapshots(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
 }
 
 /// Shows the node with the least room to spare.
-fn check_disks(nodes: &[CheckedNode<'_>]) -> Option<Check> {
+fn check_disks(nodes: &[Arc<Report>]) -> Option<Check> {
     let spare_bytes = |disk: &DiskRoom| {
         let margin_bytes = disk.needed_bytes / DISK_MARGIN_DIVISOR;
         i128::from(disk.free_bytes) - i128::from(disk.needed_bytes) - i128::from(margin_bytes)
     };
     let disks = nodes
         .iter()
-        .filter_map(|node| Some((node.name, node.disk?)));
+        .filter_map(|node| Some((node.name.as_str(), node.storage.disk?)));
     let (name, disk) = disks.min_by_key(|(_, disk)| spare_bytes(disk))?;
     let finding = format!(
         "The next snapshot of {name} needs about {}, and its disk has {} free",
@@ -372,14 +363,14 @@ fn check_disks(nodes: &[CheckedNode<'_>]) -> Option<Check> {
     }
     let next_step = "Enlarge the disk of dir, or lower maxmemory; a snapshot has the plain values, and the last \
         one stays until the next is complete";
-    Some(failed("Disk", finding, next_step.to_owned()))
+    Some(failed("Disk", finding, next_step))
 }
 
-fn check_certificates(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
+fn check_certificates(nodes: &[Arc<Report>], now_ms: u64) -> Option<Check> {
     let certificates = || {
         nodes
             .iter()
-            .filter_map(|node| Some((node.name, node.setup.certificate.as_ref()?)))
+            .filter_map(|node| Some((node.name.as_str(), node.setup.certificate.as_ref()?)))
     };
     let (_, first) = certificates().min_by_key(|(_, certificate)| certificate.expires_ms)?;
     let names: Vec<&str> = certificates()
@@ -401,7 +392,7 @@ fn check_certificates(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
         return Some(passed("Certificate", finding));
     }
     let next_step = "Renew it and replace the file, which takes effect within a second";
-    Some(failed("Certificate", finding, next_step.to_owned()))
+    Some(failed("Certificate", finding, next_step))
 }
 
 fn check_zones(cluster: &Situation<'_>) -> Option<Check> {
@@ -429,15 +420,17 @@ fn check_size(nodes: usize) -> Option<Check> {
         failed(
             "Size",
             finding,
-            "Use fewer and larger nodes, or several clusters".to_owned(),
+            "Use fewer and larger nodes, or several clusters",
         )
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::{
-        Certificate, CheckedNode, DiskRoom, Refusals, Setup, Snapshot, check_losses, list, run,
+        Certificate, DiskRoom, Refusals, Report, Setup, Snapshot, check_losses, list, run,
         shared_settings,
     };
     use larder_base::clock::UnixTime;
@@ -464,14 +457,15 @@ mod tests {
 
     /// The checks of nodes with the names `a`, `b` and `c`.
     fn checks(setups: &[Setup]) -> Vec<Check> {
-        let nodes: Vec<CheckedNode<'_>> = ["a", "b", "c"]
+        let nodes: Vec<Arc<Report>> = ["a", "b", "c"]
             .into_iter()
             .zip(setups)
-            .map(|(name, setup)| CheckedNode {
-                name,
-                setup,
-                disk: None,
-                filling_databases: &[],
+            .map(|(name, setup)| {
+                Arc::new(Report {
+                    name: name.to_owned(),
+                    setup: setup.clone(),
+                    ..Report::default()
+                })
             })
             .collect();
         run(&nodes, None, NOW_MS)
@@ -590,15 +584,16 @@ mod tests {
 
     #[test]
     fn a_disk_fails_before_the_next_snapshot_exceeds_it() {
-        let setup = Setup::default();
-        let node = |name, free_bytes| CheckedNode {
-            name,
-            setup: &setup,
-            disk: Some(DiskRoom {
+        let node = |name: &str, free_bytes| {
+            let mut report = Report {
+                name: name.to_owned(),
+                ..Report::default()
+            };
+            report.storage.disk = Some(DiskRoom {
                 needed_bytes: 8 << 30,
                 free_bytes,
-            }),
-            filling_databases: &[],
+            });
+            Arc::new(report)
         };
         for (free_gb, is_ok) in [(10u64, true), (9, false), (1, false)] {
             let found = run(

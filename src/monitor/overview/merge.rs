@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::overview::advice::{advise, describe_use};
-use crate::overview::checks::{self, CheckedNode};
 use crate::overview::history::{self, HOUR, RECENT};
 use crate::overview::nodes::{ClusterSources, Layout, member_row, reported_row};
-use crate::overview::{gain, waits};
+use crate::overview::{checks, gain, waits};
 use larder_base::sort::ColdSort;
 use larder_cluster_rules::health::Health;
 use larder_cluster_rules::id::NodeId;
@@ -68,32 +67,22 @@ impl Reports {
 
     /// The overview of the last round, with all names.
     pub(crate) fn merge(&self, view: OwnView<'_>) -> Overview {
-        let current: Vec<&Report> = self.current.iter().map(Arc::as_ref).collect();
-        let former: Vec<&Report> = self.former.iter().map(Arc::as_ref).collect();
-        let sum_series = |resolution, series_of: fn(&Report) -> &Series| {
-            let current: Vec<&Series> = current.iter().copied().map(series_of).collect();
-            let former: Vec<&Series> = former.iter().copied().map(series_of).collect();
+        let Self { current, former } = self;
+        let sum_series = |resolution, series_of: fn(&Arc<Report>) -> &Series| {
+            let current: Vec<&Series> = current.iter().map(series_of).collect();
+            let former: Vec<&Series> = former.iter().map(series_of).collect();
             history::sum(resolution, &current, &former)
         };
 
-        let nodes = node_rows(&view, &current, &former);
+        let nodes = node_rows(&view, current, former);
         let layout = view.table.map(|table| Layout::new(table, &nodes));
-        let prefixes = merge_prefixes(&current);
-        let checked: Vec<CheckedNode<'_>> = current
-            .iter()
-            .map(|report| CheckedNode {
-                name: &report.name,
-                setup: &report.setup,
-                disk: report.storage.disk,
-                filling_databases: &report.usage.filling_databases,
-            })
-            .collect();
+        let prefixes = merge_prefixes(current);
         // A sum of all limits would suggest that another node gains as much as a higher limit.
         let filled = current
             .iter()
             .filter(|report| !report.usage.filling_databases.is_empty())
             .min_by_key(|report| (report.load.limit_bytes, &report.name));
-        let health = worst_health(&view.health, &current);
+        let health = worst_health(&view.health, current);
 
         let mut overview = Overview {
             at_ms: view.now_ms,
@@ -109,8 +98,8 @@ impl Reports {
             stop_obstacle: None,
             connect: view.connect,
             has_names: true,
-            total: total_load(&current),
-            compression: total_compression(&current),
+            total: total_load(current),
+            compression: total_compression(current),
             saved_loads: current
                 .iter()
                 .map(|report| report.saved_loads)
@@ -120,7 +109,7 @@ impl Reports {
             events: events::merge(
                 current
                     .iter()
-                    .chain(&former)
+                    .chain(former)
                     .flat_map(|report| &report.events),
             ),
             slots: layout.as_ref().map(Layout::slot_runs).unwrap_or_default(),
@@ -128,26 +117,26 @@ impl Reports {
             databases: layout.as_ref().map(Layout::databases).unwrap_or_default(),
             nodes,
             hot_keys: greatest(
-                &current,
+                current,
                 |report| &report.usage.hot_keys,
                 |key| key.per_second,
             ),
             largest_keys: greatest(
-                &current,
+                current,
                 |report| &report.usage.largest_keys,
                 |key| key.bytes,
             ),
             slow_commands: greatest(
-                &current,
+                current,
                 |report| &report.slow_commands,
                 |command| command.at_ms,
             ),
             clients: greatest(
-                &current,
+                current,
                 |report| &report.clients,
                 |client| client.per_second,
             ),
-            checks: checks::run(&checked, view.situation.as_ref(), view.now_ms),
+            checks: checks::run(current, view.situation.as_ref(), view.now_ms),
             advice: advise(
                 current.iter().map(|report| &report.usage.curve),
                 filled.map(|report| &report.usage.curve),
@@ -162,7 +151,7 @@ impl Reports {
             .splice(..0, checks::check_losses(&overview.events, view.now_ms));
 
         waits::add_advice(&mut overview.advice, &overview.waits);
-        if let Some((report, finding)) = filled.zip(checks::describe_filled(&checked)) {
+        if let Some((report, finding)) = filled.zip(checks::describe_filled(current)) {
             let sentence = format!(
                 "{finding}. Raise maxmemory on all nodes alike, or keep a plain cache in the spread \
                  database {}. A prediction's sizes are those of {}.",
@@ -191,7 +180,7 @@ impl Reports {
 
 /// The health status of this node, unless that is ok and another serving node has a problem of its
 /// own.
-fn worst_health<'a>(own: &'a Health, reports: &[&'a Report]) -> &'a Health {
+fn worst_health<'a>(own: &'a Health, reports: &'a [Arc<Report>]) -> &'a Health {
     let mut others = reports
         .iter()
         .skip(1)
@@ -202,7 +191,7 @@ fn worst_health<'a>(own: &'a Health, reports: &[&'a Report]) -> &'a Health {
         .unwrap_or(own)
 }
 
-fn node_rows(view: &OwnView<'_>, current: &[&Report], former: &[&Report]) -> Vec<NodeRow> {
+fn node_rows(view: &OwnView<'_>, current: &[Arc<Report>], former: &[Arc<Report>]) -> Vec<NodeRow> {
     let mut rows = Vec::new();
     if let Some(table) = view.table {
         let sources = ClusterSources {
@@ -239,7 +228,7 @@ fn node_rows(view: &OwnView<'_>, current: &[&Report], former: &[&Report]) -> Vec
     rows
 }
 
-fn total_load(reports: &[&Report]) -> Load {
+fn total_load(reports: &[Arc<Report>]) -> Load {
     let mut total = Load::default();
     for load in reports.iter().map(|report| &report.load) {
         total.requests += load.requests;
@@ -259,7 +248,7 @@ fn total_load(reports: &[&Report]) -> Load {
     total
 }
 
-fn total_compression(reports: &[&Report]) -> CompressionEffect {
+fn total_compression(reports: &[Arc<Report>]) -> CompressionEffect {
     let mut total = CompressionEffect::default();
     for effect in reports.iter().map(|report| report.storage.compression) {
         total.saved_bytes = total.saved_bytes.saturating_add(effect.saved_bytes);
@@ -270,16 +259,16 @@ fn total_compression(reports: &[&Report]) -> CompressionEffect {
 
 /// The rows of all nodes with the greatest value, the greatest first.
 fn greatest<T: Clone>(
-    reports: &[&Report],
-    rows_of: fn(&Report) -> &Vec<T>,
+    reports: &[Arc<Report>],
+    rows_of: fn(&Arc<Report>) -> &Vec<T>,
     value: fn(&T) -> u64,
 ) -> Vec<T> {
-    let mut rows: Vec<&T> = reports.iter().copied().flat_map(rows_of).collect();
+    let mut rows: Vec<&T> = reports.iter().flat_map(rows_of).collect();
     rows.cold_sort_by_key(|row| Reverse(value(row)));
     rows.into_iter().take(ROWS_MAX).cloned().collect()
 }
 
-fn merge_prefixes(reports: &[&Report]) -> Vec<PrefixRow> {
+fn merge_prefixes(reports: &[Arc<Report>]) -> Vec<PrefixRow> {
     let mut sums: BTreeMap<(usize, &str), PrefixRow> = BTreeMap::new();
     for row in reports.iter().flat_map(|report| &report.usage.prefixes) {
         let empty = || PrefixRow {

@@ -1,6 +1,8 @@
 //! The nodes and their slots in the overview: the slot table, completed by the reports of the nodes
 //! that answer.
 
+use std::sync::Arc;
+
 use larder_base::slot::SLOT_COUNT;
 use larder_base::text::{counted, duration};
 use larder_cluster_rules::id::NodeId;
@@ -13,9 +15,9 @@ pub(crate) struct ClusterSources<'a> {
     pub table: &'a SlotTable,
     pub leader: Option<NodeId>,
     /// The reports of the nodes that have answered.
-    pub current: &'a [&'a Report],
+    pub current: &'a [Arc<Report>],
     /// The last reports of processes that have not answered.
-    pub former: &'a [&'a Report],
+    pub former: &'a [Arc<Report>],
     /// Unix time.
     pub now_ms: u64,
 }

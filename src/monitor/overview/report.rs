@@ -38,11 +38,7 @@ pub(crate) fn own_report(
             limit_bytes: hub.keyspace.limit_bytes(),
             ..history.present_load()
         },
-        saved_loads: hub
-            .stats
-            .threads()
-            .map(|stats| stats.saved_loads.get())
-            .sum(),
+        saved_loads: hub.stats.sum(|stats| stats.saved_loads.get()),
         recent: history.recent().clone(),
         hour: history.hour().clone(),
         events: hub.events.recent(),
