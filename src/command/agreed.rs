@@ -100,18 +100,12 @@ pub(crate) fn change(
     })
 }
 
-/// As [`change`], for users. An urgent change fits also if they have filled their budget.
+/// As [`change`], with an urgency. An urgent change of users fits also if they have filled their
+/// budget.
 ///
 /// # Errors
 /// As [`change`].
-pub(crate) fn change_users(
-    cx: &mut Cx<'_>,
-    plan: impl FnOnce(&mut Cx<'_>) -> Result<Plan, Error>,
-) -> Result<usize, Error> {
-    carry_out(cx, USERS, plan)
-}
-
-fn carry_out(
+pub(crate) fn carry_out(
     cx: &mut Cx<'_>,
     kind: &str,
     plan: impl FnOnce(&mut Cx<'_>) -> Result<Plan, Error>,

@@ -31,7 +31,7 @@ use crate::dispatch::route;
 use crate::dispatch::{locks, run};
 use crate::scripting::shebang::declares_no_writes;
 use larder_hub::Hub;
-use larder_hub::clients::flag;
+use larder_hub::clients::{Client, flag};
 use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::error::Error;
 use larder_resp::output::OutputMark;
@@ -108,24 +108,32 @@ pub fn is_paused(hub: &Hub, command: &Command, args: Args<'_>) -> bool {
 
 /// Returns whether the command is EXEC, and CLIENT PAUSE WRITE blocks one of its commands.
 pub(crate) fn is_exec_paused(hub: &Hub, command: &Command, session: &Session) -> bool {
-    let has_paused_command = |transaction: &Transaction| {
-        transaction
-            .queue
-            .iter()
-            .any(|(command, args)| is_paused(hub, command, args.as_args()))
-    };
     command.spec.multi == MultiRule::Exec
-        && session.transaction.as_ref().is_some_and(has_paused_command)
+        && session
+            .queued()
+            .any(|(queued, args)| is_paused(hub, queued, args))
 }
 
 /// Ends a transaction and unwatches all keys. No lock may be held.
 pub fn discard(hub: &Hub, session: &mut Session) {
     if session.transaction.take().is_some() {
-        session.client.set(flag::MULTI, false);
-        session.client.queued_commands.store(-1, Ordering::Relaxed);
+        show_queue(&session.client, None);
         session.client.queued_bytes.store(0, Ordering::Relaxed);
     }
     unwatch_all(hub, session);
+}
+
+/// Shows the number of a client's queued commands in CLIENT LIST; `None` outside a transaction.
+fn show_queue(client: &Client, commands: Option<usize>) {
+    client.set(flag::MULTI, commands.is_some());
+    let shown = commands.map_or(-1, |count| count as i32);
+    client.queued_commands.store(shown, Ordering::Relaxed);
+}
+
+/// How often the slot of a key has left this node.
+fn slot_losses(hub: &Hub, db: usize, key: &[u8]) -> u32 {
+    let slot = hub.keyspace.spread().slot_in(db, key);
+    hub.keyspace.slot_losses(slot)
 }
 
 fn unwatch_all(hub: &Hub, session: &mut Session) {
@@ -147,11 +155,7 @@ fn multi(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         return Err(Error::NestedMulti);
     }
     cx.session.transaction = Some(Transaction::default());
-    cx.session.client.set(flag::MULTI, true);
-    cx.session
-        .client
-        .queued_commands
-        .store(0, Ordering::Relaxed);
+    show_queue(&cx.session.client, Some(0));
     cx.reply.ok();
     Ok(())
 }
@@ -160,11 +164,7 @@ fn exec(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let Some(transaction) = cx.session.transaction.take() else {
         return Err(Error::ExecWithoutMulti);
     };
-    cx.session.client.set(flag::MULTI, false);
-    cx.session
-        .client
-        .queued_commands
-        .store(-1, Ordering::Relaxed);
+    show_queue(&cx.session.client, None);
     let result = run_transaction(cx, transaction);
     locks::unlock(cx);
     if matches!(result, Err(Error::Retry(_))) {
@@ -183,21 +183,14 @@ fn run_transaction(cx: &mut Cx<'_>, transaction: Transaction) -> Result<(), Erro
     }
     let result = lock_and_run(cx, &transaction);
     if matches!(result, Err(Error::Retry(_))) {
-        cx.session.client.set(flag::MULTI, true);
-        cx.session
-            .client
-            .queued_commands
-            .store(transaction.queue.len() as i32, Ordering::Relaxed);
+        show_queue(&cx.session.client, Some(transaction.queue.len()));
         cx.session.transaction = Some(transaction);
     }
     result
 }
 
 fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error> {
-    let has_script = transaction
-        .queue
-        .iter()
-        .any(|(command, _)| command.spec.script.is_some());
+    let has_script = transaction.has_any(|spec| spec.script.is_some());
     let needs_script_lock = has_script || may_add_much(cx, transaction);
     let _script_lock = if needs_script_lock {
         Some(locks::take_script_lock(cx)?)
@@ -260,10 +253,7 @@ fn may_add_much(cx: &Cx<'_>, transaction: &Transaction) -> bool {
 
 /// Evicts keys for a transaction that may use more memory, or rejects it.
 fn check_memory(cx: &mut Cx<'_>, transaction: &Transaction, has_script: bool) -> Result<(), Error> {
-    let grows = transaction
-        .queue
-        .iter()
-        .any(|(command, _)| command.spec.has(DENYOOM));
+    let grows = transaction.has_any(|spec| spec.has(DENYOOM));
     if grows && cx.data.rules.is_some() {
         rule_effects::check_transaction(cx.hub, cx.session, transaction)?;
     }
@@ -483,10 +473,7 @@ fn has_outdated_watched_key(cx: &mut Cx<'_>) -> bool {
             .peek(&key)
             .is_some_and(|found| !db.is_fresh(found, *now_ms));
         has_expired && watched.existed
-            || hub
-                .keyspace
-                .slot_losses(hub.keyspace.spread().slot_in(watched.db, &watched.key))
-                != watched.slot_losses
+            || slot_losses(hub, watched.db, &watched.key) != watched.slot_losses
     })
 }
 
@@ -515,15 +502,11 @@ fn watch(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             .observers_mut()
             .watch(bytes, Arc::clone(&cx.session.watch_flag))
         {
-            let slot_losses = cx
-                .hub
-                .keyspace
-                .slot_losses(cx.hub.keyspace.spread().slot_in(number, bytes));
             cx.session.watched.push(WatchedKey {
                 db: number,
                 key: bytes.into(),
                 existed,
-                slot_losses,
+                slot_losses: slot_losses(cx.hub, number, bytes),
             });
             cx.session
                 .client

@@ -126,7 +126,7 @@ fn propose(
     sets_passwords: bool,
     plan: impl Fn(&UserSources) -> Result<Changes, Error>,
 ) -> Result<usize, Error> {
-    agreed::change_users(cx, |cx| {
+    agreed::carry_out(cx, agreed::USERS, |cx| {
         let users = cx.hub.security.users.read(UserSources::clone);
         let mut entries = Entries::new();
         let mut urgency = Urgency::LockOut;

@@ -61,12 +61,7 @@ pub fn check(startup: &mut Startup) -> Result<(), SettingError> {
             .map_or(Ok(()), |why| Err(SettingError(why)));
     };
 
-    let last = |name: &str| {
-        access
-            .settings
-            .iter()
-            .rfind(|setting| setting.is_named(name))
-    };
+    let last = |name: &str| last_named(&access.settings, name);
     let place = |setting: Option<&Setting>| setting.unwrap_or(request).place();
     let asking = request.place();
     let mistake = if defined.is_none() {
@@ -99,7 +94,7 @@ pub fn check(startup: &mut Startup) -> Result<(), SettingError> {
 /// A warning for each setting with a password that has no effect, because another one takes its
 /// place.
 fn replaced_passwords(settings: &[Setting], config: &Config) -> Vec<String> {
-    let last = |name: &str| settings.iter().rfind(|setting| setting.is_named(name));
+    let last = |name: &str| last_named(settings, name);
     let mut warnings = Vec::new();
     for setting in settings.iter().filter(|setting| protects(setting, config)) {
         let file =
@@ -124,6 +119,11 @@ fn replaced_passwords(settings: &[Setting], config: &Config) -> Vec<String> {
         }
     }
     warnings
+}
+
+/// The setting of a parameter that takes effect.
+fn last_named<'a>(settings: &'a [Setting], name: &str) -> Option<&'a Setting> {
+    settings.iter().rfind(|setting| setting.is_named(name))
 }
 
 /// Whether clients would need a password if this were the only setting.

@@ -6,14 +6,13 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 
-use crate::core::context::Cx;
+use crate::core::context::{Cx, WorkerState};
 use crate::core::session::Session;
 use crate::core::spec::flags::{ADMIN, LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::dispatch::redact::{REDACTED, is_secret};
 use larder_base::clock::UnixTime;
 use larder_hub::Hub;
-use larder_hub::clients::OutputBufferLimit;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
@@ -39,12 +38,12 @@ fn monitor(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 #[cold]
 pub(crate) fn feed(
     hub: &Hub,
+    worker: &WorkerState,
     session: &Session,
     spec: &Spec,
     args: Args<'_>,
-    limit: OutputBufferLimit,
-    now_us: u64,
 ) {
+    let now_us = worker.clock.wall_us();
     let client = &session.client;
     let peer = if session.in_script || client.peer.is_empty() {
         "lua"
@@ -66,6 +65,8 @@ pub(crate) fn feed(
         }
     }
     line.push_str("\r\n");
+    // Monitors use the limit for replicas, because normal clients have none by default.
+    let limit = worker.config().client_output_buffer_limit.replica.into();
     hub.clients.feed_monitors(
         &Bytes::from(line),
         limit,

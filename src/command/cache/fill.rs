@@ -57,6 +57,17 @@ pub(super) fn open_fill_lease<'c>(
         .open(key.bytes, terms, bytes_max)
 }
 
+/// Returns the fill lease of a key if it is open.
+#[inline]
+pub(super) fn current_fill_lease<'d>(
+    db: &'d Db,
+    key: &Key<'_>,
+    now_ms: u64,
+) -> Option<&'d FillLease> {
+    let fill_lease = db.observers().fill_lease(key.bytes)?;
+    fill_lease.is_open(now_ms).then_some(fill_lease)
+}
+
 /// Returns the fill lease of a key if it is open and has this token.
 pub(super) fn fill_lease_of_token(
     db: &Db,
@@ -68,9 +79,8 @@ pub(super) fn fill_lease_of_token(
         .ok()
         .filter(|digits| digits.len() == TOKEN_DIGITS)?;
     let grant = Grant::Token(u64::from_str_radix(digits, 16).ok()?);
-    db.observers()
-        .fill_lease(key.bytes)
-        .filter(|fill_lease| fill_lease.terms.grant == grant && fill_lease.is_open(now_ms))
+    current_fill_lease(db, key, now_ms)
+        .filter(|fill_lease| fill_lease.terms.grant == grant)
         .copied()
 }
 

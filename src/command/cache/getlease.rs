@@ -5,7 +5,7 @@
 //! or of an earlier fill lease is unknown without any agreement. [`fill`](super::fill) checks it
 //! for SET.
 
-use crate::cache::fill::{TOKEN_DIGITS, fill_lease_of_token, open_fill_lease};
+use crate::cache::fill::{TOKEN_DIGITS, current_fill_lease, fill_lease_of_token, open_fill_lease};
 use crate::cache::refresh::is_refresh_time;
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
@@ -129,13 +129,7 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
-    let open = cx
-        .data
-        .db(&key)
-        .observers()
-        .fill_lease(key.bytes)
-        .filter(|fill_lease| fill_lease.is_open(now_ms))
-        .copied();
+    let open = current_fill_lease(cx.data.db(&key), &key, now_ms).copied();
     // A reader under GUARD has not promised a fill, so its fill lease does not keep this caller
     // from loading a missing value.
     let promised = open.filter(|fill_lease| matches!(fill_lease.terms.grant, Grant::Token(_)));

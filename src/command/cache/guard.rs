@@ -9,7 +9,7 @@
 //! [shape](larder_hub::cache::key_shapes) of the key allows. Scripts, transactions and replicas
 //! never wait. A read counts as a hit or a miss when it arrives, and not again when it is repeated.
 
-use crate::cache::fill::{fill_lease_ms, open_fill_lease};
+use crate::cache::fill::{current_fill_lease, fill_lease_ms, open_fill_lease};
 use crate::cache::refresh::refreshes_early;
 use crate::core::context::Cx;
 use crate::core::wait::blocked::FillWait;
@@ -172,11 +172,7 @@ fn wait_for_keys<'k>(
 fn wait_period(cx: &mut Cx<'_>, key: &Key<'_>) -> Option<Period> {
     cx.guarding_rule(key)?;
     let db = cx.data.read_db(key);
-    let terms = db
-        .observers()
-        .fill_lease(key.bytes)
-        .filter(|fill_lease| fill_lease.is_open(cx.now_ms))?
-        .terms;
+    let terms = current_fill_lease(db, key, cx.now_ms)?.terms;
     let wait = Period {
         length_ms: terms.wait_ms,
         ..terms.period

@@ -5,7 +5,7 @@
 //! for that client. So it happens only under the option REFRESH, with which the operator has
 //! declared the keys to be copies.
 
-use crate::cache::fill::{WINDOW_COSTS, fill_lease_ms, open_fill_lease};
+use crate::cache::fill::{WINDOW_COSTS, current_fill_lease, fill_lease_ms, open_fill_lease};
 use crate::core::context::Cx;
 use larder_store::db::{Db, Found};
 use larder_store::key::Key;
@@ -33,11 +33,7 @@ fn begin_refresh(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> bool {
         return false;
     };
     let db = cx.data.db(key);
-    if db
-        .observers()
-        .fill_lease(key.bytes)
-        .is_some_and(|fill_lease| fill_lease.is_open(cx.now_ms))
-    {
+    if current_fill_lease(db, key, cx.now_ms).is_some() {
         return false;
     }
     let cost_ms = u64::from(db.attributes(found).cost_ms());
@@ -54,12 +50,6 @@ pub(crate) fn hides(cx: &mut Cx<'_>, key: &Key<'_>) -> bool {
         && cx
             .guarding_rule(key)
             .is_some_and(|rule| rule.options.refresh)
-        && cx
-            .data
-            .db(key)
-            .observers()
-            .fill_lease(key.bytes)
-            .is_some_and(|fill_lease| {
-                fill_lease.terms.grant == Grant::EarlyRefresh && fill_lease.is_open(cx.now_ms)
-            })
+        && current_fill_lease(cx.data.db(key), key, cx.now_ms)
+            .is_some_and(|fill_lease| fill_lease.terms.grant == Grant::EarlyRefresh)
 }

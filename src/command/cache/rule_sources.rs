@@ -45,13 +45,7 @@ pub fn load(hub: &Hub) -> anyhow::Result<()> {
             path.display()
         )
     })?;
-    replace(
-        hub,
-        CommandRules {
-            rules,
-            agreed_version: None,
-        },
-    );
+    replace(hub, rules, None);
     Ok(())
 }
 
@@ -75,9 +69,12 @@ pub fn save(path: &Path, rules: &RuleDefinitions) -> io::Result<()> {
     )
 }
 
-fn replace(hub: &Hub, new: CommandRules) {
+fn replace(hub: &Hub, rules: RuleDefinitions, agreed_version: Option<TableVersion>) {
     let Ok(()) = hub.rules.change(|present| {
-        *present = new;
+        *present = CommandRules {
+            rules,
+            agreed_version,
+        };
         Ok::<_, Infallible>(())
     });
 }
@@ -155,11 +152,5 @@ pub fn install_agreed(hub: &Hub, table: &SlotTable) {
             Err(why) => error!("this node ignores the cluster's rule for {scope}: {why}"),
         }
     }
-    replace(
-        hub,
-        CommandRules {
-            rules,
-            agreed_version,
-        },
-    );
+    replace(hub, rules, agreed_version);
 }

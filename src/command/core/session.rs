@@ -9,6 +9,7 @@ use crate::core::gateway_link::LinkSession;
 use crate::core::gateway_session::GatewaySession;
 use crate::core::registry::Command;
 use crate::core::replicated_writes::ReplicatedWrites;
+use crate::core::spec::Spec;
 use crate::core::subscriptions::Subscriptions;
 use crate::core::wait::{Progress, QueuePlace, WaitingRequest};
 use larder_base::clock::RunTime;
@@ -19,7 +20,7 @@ use larder_config::Config;
 use larder_hub::clients::{Client, flag};
 use larder_hub::security::user::{User, user_id};
 use larder_rdb::version::RdbVersion;
-use larder_resp::args::OwnedArgs;
+use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 use larder_store::observe::fill_leases::ConnectionId;
@@ -53,6 +54,13 @@ pub struct Transaction {
     pub aborted: bool,
     /// On a link, the first rejection. EXEC names it, because the gateway passes on no other reply.
     pub rejection: Option<Box<Error>>,
+}
+
+impl Transaction {
+    /// Whether a queued command is of some kind.
+    pub(crate) fn has_any(&self, kind: impl Fn(&Spec) -> bool) -> bool {
+        self.queue.iter().any(|(command, _)| kind(command.spec))
+    }
 }
 
 /// A key watched by the session.
@@ -340,6 +348,12 @@ impl Session {
     #[inline]
     pub(crate) fn subscriber_only(&self) -> bool {
         self.client.has(flag::PUBSUB) && self.client.protocol.load(Ordering::Relaxed) != 3
+    }
+
+    /// The requests that MULTI has queued; none outside a transaction.
+    pub(crate) fn queued(&self) -> impl Iterator<Item = (&'static Command, Args<'_>)> {
+        let queue = self.transaction.iter().flat_map(|open| &open.queue);
+        queue.map(|(command, args)| (*command, args.as_args()))
     }
 
     /// Returns whether a watched key has changed.

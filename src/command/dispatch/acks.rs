@@ -121,11 +121,7 @@ pub(crate) fn awaits_replica(
     let may_write = |spec: &Spec| spec.has(WRITE) || spec.script.is_some() && !spec.has(READONLY);
     match &session.transaction {
         Some(transaction) => {
-            command.spec.multi == MultiRule::Exec
-                && transaction
-                    .queue
-                    .iter()
-                    .any(|(queued, _)| may_write(queued.spec))
+            command.spec.multi == MultiRule::Exec && transaction.has_any(may_write)
         }
         // A purge must go on once it has begun, and a second flush or purge causes only misses.
         None => {
@@ -170,14 +166,11 @@ fn note_slot(cx: &mut Cx<'_>, slot: Slot) {
     let number = shard_map.shard_of(slot);
     let slot_in_shard = shard_map.slot_in_shard(slot);
 
-    let mut last_change = None;
-    cx.data.for_each_locked(|locked, shard| {
-        if locked == number {
-            last_change = Some(shard.last_change(slot_in_shard));
-        }
-    });
     // The handler may have noted its writes and released the lock.
-    let Some(changeset) = last_change else { return };
+    let Some(shard) = cx.data.guard(number) else {
+        return;
+    };
+    let changeset = shard.last_change(slot_in_shard);
 
     // A slot without replicas has no log. WAIT must know of the write all the same.
     let at = WritePosition {

@@ -14,7 +14,6 @@ use crate::core::gateway_link::PROVISIONAL;
 use crate::core::key_positions;
 use crate::core::registry::Command;
 use crate::core::session::RunMode;
-use crate::core::spec::handling::TimeoutArg;
 use crate::core::wait::blocked::{FillWait, PendingWait, TimeoutReply};
 use larder_base::num::long_double::{self, ParsedDecimal};
 use larder_base::wait::Wait;
@@ -234,11 +233,8 @@ pub(crate) fn has_awaited_type(cx: &mut Cx<'_>, args: Args<'_>) -> bool {
 
 /// Returns whether a request may block outside MULTI.
 pub fn may_block(command: &Command, args: Args<'_>) -> bool {
-    match command.spec.blocking.map(|rule| rule.timeout) {
-        None => false,
-        Some(TimeoutArg::First | TimeoutArg::Last) => true,
-        Some(TimeoutArg::Option(find)) => find(args).is_some(),
-    }
+    let blocking = command.spec.blocking;
+    blocking.is_some_and(|rule| rule.timeout.position(args).is_some())
 }
 
 /// Returns the keys that a blocking request waits for.

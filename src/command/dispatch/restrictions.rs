@@ -35,19 +35,13 @@ pub(crate) fn check(
     let hub = &*worker.hub;
     let db = session.db;
     let is_exec = command.spec.multi == MultiRule::Exec;
-    let queue = session
-        .transaction
-        .as_ref()
-        .filter(|_| is_exec)
-        .map_or(&[][..], |transaction| &transaction.queue);
-    let queued = queue
-        .iter()
-        .map(|(command, args)| (command.spec, args.as_args()));
+    let queued = is_exec.then(|| session.queued()).into_iter().flatten();
+    let specs = queued.map(|(command, args)| (command.spec, args));
 
     // The gateway holds its commands until the node has loaded its keys and joined (`joining`).
     let waits_for_join = session.via_gateway() && hub.persistence.has(Restriction::Joining);
     let mut must_wait = false;
-    for (spec, args) in queued.chain([(command.spec, args)]) {
+    for (spec, args) in specs.chain([(command.spec, args)]) {
         if !session.is_internal() && !waits_for_join {
             check_loaded(hub, db, spec, args)?;
             check_writable(hub, spec)?;
@@ -100,7 +94,9 @@ pub(crate) fn check_not_refused(hub: &Hub) -> Result<(), Error> {
     }
 }
 
-fn uses_data(spec: &Spec) -> bool {
+/// Whether a command reads or changes keys, named or not.
+#[inline]
+pub(crate) fn uses_data(spec: &Spec) -> bool {
     spec.has(READONLY) || spec.has(WRITE) || spec.has_keys()
 }
 

@@ -130,13 +130,7 @@ pub(crate) fn waits_at_gateway(session: &Session) -> bool {
 pub(crate) fn runs_any(session: &Session, command: &Command, kind: fn(&Spec) -> bool) -> bool {
     match &session.transaction {
         None => kind(command.spec),
-        Some(transaction) => {
-            command.spec.multi == MultiRule::Exec
-                && transaction
-                    .queue
-                    .iter()
-                    .any(|(queued, _)| kind(queued.spec))
-        }
+        Some(transaction) => command.spec.multi == MultiRule::Exec && transaction.has_any(kind),
     }
 }
 
@@ -402,18 +396,11 @@ pub(crate) fn data_scope(
         slots.visit(spec, args);
     }
 
-    match slots {
-        TouchedSlots {
-            is_cross_slot: true,
-            ..
-        } => Err(Error::CrossSlot),
-        TouchedSlots {
-            first: Some(slot), ..
-        } => Ok(DataScope::Slot(slot)),
-        TouchedSlots {
-            touches_data: true, ..
-        } => Ok(DataScope::Node),
-        _ => Ok(DataScope::Nothing),
+    match slots.first {
+        _ if slots.is_cross_slot => Err(Error::CrossSlot),
+        Some(slot) => Ok(DataScope::Slot(slot)),
+        None if slots.touches_data => Ok(DataScope::Node),
+        None => Ok(DataScope::Nothing),
     }
 }
 
@@ -423,10 +410,7 @@ fn uses_database(session: &Session, spec: &Spec) -> bool {
     let needs_slot =
         |spec: &Spec| spec.uses_database() || spec.has_routing_args() || spec.follows_database;
     match &session.transaction {
-        Some(transaction) if spec.multi == MultiRule::Exec => transaction
-            .queue
-            .iter()
-            .any(|(command, _)| needs_slot(command.spec)),
+        Some(transaction) if spec.multi == MultiRule::Exec => transaction.has_any(needs_slot),
         Some(_) => needs_slot(spec),
         None => spec.uses_database(),
     }

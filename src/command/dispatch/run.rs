@@ -16,8 +16,7 @@ use crate::dispatch::{audit, block_client, invalidation, locks, route};
 use larder_base::slot::Slot;
 use larder_base::wait::RetryReason;
 use larder_base::wait::WakeEvent;
-use larder_config::Config;
-use larder_hub::clients::{OutputBufferLimit, flag};
+use larder_hub::clients::flag;
 use larder_hub::mailboxes::persistence::Restriction;
 use larder_hub::stats::workers::WorkerStats;
 use larder_resp::args::Args;
@@ -254,44 +253,21 @@ fn call_handler(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> 
 #[inline]
 pub(crate) fn feed_monitors_always(cx: &mut Cx<'_>, args: Args<'_>) {
     if cx.hub.clients.has_monitors() {
-        let limit = monitor_limit(cx.worker.config());
-        monitor::feed(
-            cx.hub,
-            cx.session,
-            cx.command.spec,
-            args,
-            limit,
-            cx.worker.clock.wall_us(),
-        );
+        monitor::feed(cx.hub, cx.worker, cx.session, cx.command.spec, args);
     }
 }
 
 /// Sends a request that the gateway forwards to MONITOR clients. The queued commands precede EXEC.
 #[cold]
 pub fn feed_monitors_forwarded(worker: &mut WorkerLocal, session: &Session, args: Args<'_>) {
-    let limit = monitor_limit(worker.state.config());
-    let queued = session
-        .transaction
-        .iter()
-        .flat_map(|transaction| &transaction.queue);
     let request = registry::table()
         .resolve(args)
         .ok()
         .map(|command| (command, args));
 
-    for (command, args) in queued
-        .map(|(command, args)| (*command, args.as_args()))
-        .chain(request)
-    {
+    for (command, args) in session.queued().chain(request) {
         if !command.spec.has(ADMIN) {
-            monitor::feed(
-                &worker.hub,
-                session,
-                command.spec,
-                args,
-                limit,
-                worker.state.clock.wall_us(),
-            );
+            monitor::feed(&worker.hub, &worker.state, session, command.spec, args);
         }
     }
 }
@@ -314,15 +290,7 @@ fn feed_existing_monitors(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
         && !cx.session.is_internal()
         && (cx.session.link().is_none() || !cx.session.client.has(flag::GATEWAY))
     {
-        let limit = monitor_limit(cx.worker.config());
-        monitor::feed(
-            cx.hub,
-            cx.session,
-            cx.command.spec,
-            args,
-            limit,
-            cx.worker.clock.wall_us(),
-        );
+        monitor::feed(cx.hub, cx.worker, cx.session, cx.command.spec, args);
     }
 }
 
@@ -358,9 +326,4 @@ fn finish(
 
     slowlog::record(cx, command, *args, took_ns);
     latency::record(cx, command, took_ns);
-}
-
-/// Monitors use the limit for replicas, because normal clients have none by default.
-fn monitor_limit(config: &Config) -> OutputBufferLimit {
-    config.client_output_buffer_limit.replica.into()
 }

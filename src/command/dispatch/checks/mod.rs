@@ -238,26 +238,18 @@ fn evict(
 
     // The clock is read only if the latency monitor is on.
     let threshold_ms = worker.state.config().latency_monitor_threshold;
-    if threshold_ms == 0 {
-        return keyspace
-            .reclaimer(shard)
-            .before_write(wanted_bytes)
-            .map_err(|_| Error::OutOfMemory.into());
+    let began_ns = (threshold_ms != 0).then(|| worker.state.clock.mono_ns());
+    let outcome = keyspace.reclaimer(shard).before_write(wanted_bytes);
+    if let Some(began_ns) = began_ns {
+        let took_ns = worker.state.clock.mono_ns().saturating_sub(began_ns);
+        worker.hub.stats.latency.record(
+            "eviction-cycle",
+            threshold_ms,
+            took_ns,
+            worker.state.unix_time(),
+        );
     }
-
-    let began_ns = worker.state.clock.mono_ns();
-    let outcome = keyspace
-        .reclaimer(shard)
-        .before_write(wanted_bytes)
-        .map_err(|_| Error::OutOfMemory.into());
-    let took_ns = worker.state.clock.mono_ns().saturating_sub(began_ns);
-    worker.hub.stats.latency.record(
-        "eviction-cycle",
-        threshold_ms,
-        took_ns,
-        worker.state.unix_time(),
-    );
-    outcome
+    outcome.map_err(|_| Error::OutOfMemory.into())
 }
 
 /// While a script exceeds its time limit, rejects commands without keys, so that operators notice
