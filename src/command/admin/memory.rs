@@ -8,13 +8,14 @@ use std::sync::atomic::Ordering;
 
 use crate::acl::check::{sees_stored_sizes, shown_bytes};
 use crate::admin::info::census::Census;
+use crate::admin::info::sections::quotient;
 use crate::admin::introspect::help_row;
 use crate::core::context::Cx;
 use crate::core::options::Options;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{KeySpec, RO};
-use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use larder_base::os::{OS, OperatingSystem};
 use larder_hub::clients::Client;
 use larder_hub::memory::allocator::{self, AllocatorBytes};
@@ -27,7 +28,6 @@ use larder_resp::reply_schema::Schema;
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("memory", SUBCOMMANDS)
     .group(CommandGroup::Server)
     .since("4.0.0")
-    .complexity("Depends on the subcommand.")
     .summary("Shows memory usage.")
     .finish()];
 
@@ -54,54 +54,35 @@ const SUBCOMMANDS: &[Spec] = &[
         ])
         .reply(Schema::OneOf(&[Schema::Integer, Schema::Null]))
         .finish(),
-    row(
-        "stats",
-        stats,
-        ALL_SHARDS_TIPS,
-        "Returns details of the memory usage, in bytes.",
-        Schema::Map(&Schema::Bulk, &Schema::Any),
-    ),
-    row(
-        "doctor",
-        doctor,
-        ALL_SHARDS_TIPS,
-        "Returns a report about memory problems.",
-        Schema::Verbatim,
-    ),
-    row(
-        "malloc-stats",
-        malloc_stats,
-        ALL_SHARDS_TIPS,
-        "Returns the statistics of the allocator.",
-        Schema::Verbatim,
-    ),
-    row(
-        "purge",
-        purge,
-        &["request_policy:all_shards", "response_policy:all_succeeded"],
-        "Returns the allocator's free pages to the operating system.",
-        Schema::Ok,
-    ),
+    row("stats", stats)
+        .summary("Returns details of the memory usage, in bytes.")
+        .reply(Schema::Map(&Schema::Bulk, &Schema::Any))
+        .finish(),
+    row("doctor", doctor)
+        .summary("Returns a report about memory problems.")
+        .reply(Schema::Verbatim)
+        .finish(),
+    row("malloc-stats", malloc_stats)
+        .summary("Returns the statistics of the allocator.")
+        .reply(Schema::Verbatim)
+        .finish(),
+    row("purge", purge)
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
+        .summary("Returns the allocator's free pages to the operating system.")
+        .reply(Schema::Ok)
+        .finish(),
     help_row("4.0.0", CommandGroup::Server, 0),
 ];
 
-const fn row(
-    name: &'static str,
-    handler: Handler,
-    tips: &'static [&'static str],
-    summary: &'static str,
-    schema: Schema,
-) -> Spec {
+/// The row of a subcommand on the whole server.
+const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
     Spec::new(name, handler)
         .arity(2)
-        .tips(tips)
+        .tips(ALL_SHARDS_TIPS)
         .group(CommandGroup::Server)
         .since("4.0.0")
         .follows_database()
         .complexity("O(1).")
-        .summary(summary)
-        .reply(schema)
-        .finish()
 }
 
 fn usage(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -168,11 +149,7 @@ enum StatValue {
 
 /// Returns 0 if the divisor is 0.
 fn ratio(above: u64, below: u64) -> StatValue {
-    StatValue::Ratio(if below == 0 {
-        0.0
-    } else {
-        above as f64 / below as f64
-    })
+    StatValue::Ratio(quotient(above as f64, below))
 }
 
 fn percent(part: u64, whole: u64) -> StatValue {

@@ -14,12 +14,13 @@ pub mod census;
 mod health;
 mod larder;
 mod persistence;
-mod sections;
+pub(super) mod sections;
 mod sentinel;
 
 use std::cell::OnceCell;
 use std::rc::Rc;
 
+use crate::admin::info::SectionVisibility::{Always, WithAll, WithEverything};
 use crate::admin::info::census::Census;
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
@@ -63,110 +64,42 @@ enum SectionVisibility {
     WithEverything,
 }
 
+type SectionWriter = fn(&mut InfoText, &mut InfoContext<'_, '_>);
+
 struct InfoSection {
-    name: &'static str,
+    /// A request names the section by its title, in any case.
     title: &'static str,
     visibility: SectionVisibility,
-    write: fn(&mut InfoText, &mut InfoContext<'_, '_>),
+    write: SectionWriter,
+}
+
+impl InfoSection {
+    const fn new(title: &'static str, visibility: SectionVisibility, write: SectionWriter) -> Self {
+        Self {
+            title,
+            visibility,
+            write,
+        }
+    }
 }
 
 const SECTIONS: &[InfoSection] = &[
-    InfoSection {
-        name: "server",
-        title: "Server",
-        visibility: SectionVisibility::Always,
-        write: sections::server,
-    },
-    InfoSection {
-        name: "clients",
-        title: "Clients",
-        visibility: SectionVisibility::Always,
-        write: sections::clients,
-    },
-    InfoSection {
-        name: "memory",
-        title: "Memory",
-        visibility: SectionVisibility::Always,
-        write: sections::memory,
-    },
-    InfoSection {
-        name: "compression",
-        title: "Compression",
-        visibility: SectionVisibility::Always,
-        write: sections::compression,
-    },
-    InfoSection {
-        name: "persistence",
-        title: "Persistence",
-        visibility: SectionVisibility::Always,
-        write: persistence::persistence,
-    },
-    InfoSection {
-        name: "stats",
-        title: "Stats",
-        visibility: SectionVisibility::Always,
-        write: sections::stats,
-    },
-    InfoSection {
-        name: "replication",
-        title: "Replication",
-        visibility: SectionVisibility::Always,
-        write: persistence::replication,
-    },
-    InfoSection {
-        name: "cpu",
-        title: "CPU",
-        visibility: SectionVisibility::Always,
-        write: sections::cpu,
-    },
-    InfoSection {
-        name: "modules",
-        title: "Modules",
-        visibility: SectionVisibility::Always,
-        write: |_, _| {},
-    },
-    InfoSection {
-        name: "commandstats",
-        title: "Commandstats",
-        visibility: SectionVisibility::WithAll,
-        write: sections::commandstats,
-    },
-    InfoSection {
-        name: "errorstats",
-        title: "Errorstats",
-        visibility: SectionVisibility::Always,
-        write: sections::errorstats,
-    },
-    InfoSection {
-        name: "latencystats",
-        title: "Latencystats",
-        visibility: SectionVisibility::WithAll,
-        write: sections::latencystats,
-    },
-    InfoSection {
-        name: "cluster",
-        title: "Cluster",
-        visibility: SectionVisibility::Always,
-        write: sections::cluster,
-    },
-    InfoSection {
-        name: "keyspace",
-        title: "Keyspace",
-        visibility: SectionVisibility::Always,
-        write: sections::keyspace,
-    },
-    InfoSection {
-        name: "health",
-        title: "Health",
-        visibility: SectionVisibility::WithEverything,
-        write: health::write,
-    },
-    InfoSection {
-        name: "larder",
-        title: "Larder",
-        visibility: SectionVisibility::WithEverything,
-        write: larder::write,
-    },
+    InfoSection::new("Server", Always, sections::server),
+    InfoSection::new("Clients", Always, sections::clients),
+    InfoSection::new("Memory", Always, sections::memory),
+    InfoSection::new("Compression", Always, sections::compression),
+    InfoSection::new("Persistence", Always, persistence::persistence),
+    InfoSection::new("Stats", Always, sections::stats),
+    InfoSection::new("Replication", Always, persistence::replication),
+    InfoSection::new("CPU", Always, sections::cpu),
+    InfoSection::new("Modules", Always, |_, _| {}),
+    InfoSection::new("Commandstats", WithAll, sections::commandstats),
+    InfoSection::new("Errorstats", Always, sections::errorstats),
+    InfoSection::new("Latencystats", WithAll, sections::latencystats),
+    InfoSection::new("Cluster", Always, sections::cluster),
+    InfoSection::new("Keyspace", Always, sections::keyspace),
+    InfoSection::new("Health", WithEverything, health::write),
+    InfoSection::new("Larder", WithEverything, larder::write),
 ];
 
 /// The input of the sections. Tools send INFO all the time, so the costly numbers are collected at
@@ -213,6 +146,14 @@ impl InfoText {
         }
         self.text.push_str("\r\n");
     }
+
+    /// Writes 0 for counters of features that do not exist here, because templates of monitoring
+    /// tools expect them.
+    fn zeros(&mut self, names: &[&str]) {
+        for name in names {
+            self.field(name, 0);
+        }
+    }
 }
 
 fn info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -221,13 +162,13 @@ fn info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         .iter()
         .map(|name| String::from_utf8_lossy(name).to_ascii_lowercase())
         .collect();
-    let is = |word: &str| requested.iter().any(|name| name == word);
+    let is = |word: &str| requested.iter().any(|name| name.eq_ignore_ascii_case(word));
     let most = if is("everything") {
-        Some(SectionVisibility::WithEverything)
+        Some(WithEverything)
     } else if is("all") {
-        Some(SectionVisibility::WithAll)
+        Some(WithAll)
     } else {
-        (requested.is_empty() || is("default")).then_some(SectionVisibility::Always)
+        (requested.is_empty() || is("default")).then_some(Always)
     };
 
     let sections = if cx.session.client.has(flag::SENTINEL_PORT) {
@@ -254,7 +195,7 @@ fn info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     };
     let mut text = InfoText::default();
     for section in sections {
-        if !(most.is_some_and(|most| section.visibility <= most) || is(section.name)) {
+        if !(most.is_some_and(|most| section.visibility <= most) || is(section.title)) {
             continue;
         }
         if !text.text.is_empty() {

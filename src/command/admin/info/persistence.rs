@@ -3,7 +3,6 @@
 
 use std::sync::atomic::Ordering;
 
-use super::sections::zeros;
 use super::{InfoContext, InfoText};
 use crate::admin::persistence::replication::replicas;
 use crate::admin::persistence::save::last_save_seconds;
@@ -22,15 +21,12 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
 
     text.field("loading", u8::from(is_loading));
     text.field("async_loading", 0);
-    zeros(
-        text,
-        &[
-            "current_cow_peak",
-            "current_cow_size",
-            "current_cow_size_age",
-            "current_fork_perc",
-        ],
-    );
+    text.zeros(&[
+        "current_cow_peak",
+        "current_cow_size",
+        "current_cow_size_age",
+        "current_fork_perc",
+    ]);
 
     text.field(
         "current_save_keys_processed",
@@ -64,30 +60,21 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
     text.field("rdb_last_load_keys_expired", load.expired_keys);
     text.field("rdb_last_load_keys_loaded", load.keys);
 
-    zeros(
-        text,
-        &[
-            "aof_enabled",
-            "aof_rewrite_in_progress",
-            "aof_rewrite_scheduled",
-        ],
-    );
+    text.zeros(&[
+        "aof_enabled",
+        "aof_rewrite_in_progress",
+        "aof_rewrite_scheduled",
+    ]);
     text.field("aof_last_rewrite_time_sec", -1);
     text.field("aof_current_rewrite_time_sec", -1);
-    zeros(
-        text,
-        &[
-            "aof_rewrites",
-            "aof_rewrites_consecutive_failures",
-            "aof_last_cow_size",
-        ],
-    );
+    text.zeros(&[
+        "aof_rewrites",
+        "aof_rewrites_consecutive_failures",
+        "aof_last_cow_size",
+    ]);
     text.field("aof_last_bgrewrite_status", "ok");
     text.field("aof_last_write_status", "ok");
-    zeros(
-        text,
-        &["module_fork_in_progress", "module_fork_last_cow_size"],
-    );
+    text.zeros(&["module_fork_in_progress", "module_fork_last_cow_size"]);
 
     if is_loading {
         text.field("loading_start_time", load.started_at.as_millis() / 1000);
@@ -104,12 +91,8 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
     text.field("rdb_last_load_keys_skipped", load.skipped_keys);
     text.field("rdb_last_load_sections_damaged", load.damaged_sections);
     if let Some(reason) = save.error {
-        text.field("rdb_last_bgsave_error", one_line(&reason));
+        text.field("rdb_last_bgsave_error", reason);
     }
-}
-
-fn one_line(text: &str) -> String {
-    text.replace(['\r', '\n'], " ")
 }
 
 pub(super) fn replication(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
@@ -145,15 +128,12 @@ pub(super) fn replication(text: &mut InfoText, context: &mut InfoContext<'_, '_>
         primary.map_or(offset, |link| link.progress.offset.load(Ordering::Relaxed)),
     );
     text.field("second_repl_offset", -1);
-    zeros(
-        text,
-        &[
-            "repl_backlog_active",
-            "repl_backlog_size",
-            "repl_backlog_first_byte_offset",
-            "repl_backlog_histlen",
-        ],
-    );
+    text.zeros(&[
+        "repl_backlog_active",
+        "repl_backlog_size",
+        "repl_backlog_first_byte_offset",
+        "repl_backlog_histlen",
+    ]);
 }
 
 fn primary_link(text: &mut InfoText, link: &PrimaryLink) {
@@ -181,6 +161,6 @@ fn primary_link(text: &mut InfoText, link: &PrimaryLink) {
     text.field("slave_priority", 0);
     text.field("slave_read_only", 1);
     if let ImportPhase::Refused(reason) | ImportPhase::Failed(reason) = phase {
-        text.field("master_link_error", one_line(&reason));
+        text.field("master_link_error", reason);
     }
 }

@@ -20,11 +20,7 @@ use larder_hub::stats::errors::ErrorCounts;
 
 pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
-    let uptime_seconds = context
-        .cx
-        .unix_time()
-        .since(hub.process.started_at)
-        .as_secs();
+
     let clustered = context.cx.shows_cluster();
     let by_gateway = context.cx.session.serves_gateway();
     let config = context.cx.worker.config();
@@ -58,15 +54,11 @@ pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     );
 
     text.field("server_time_usec", context.cx.worker.clock.wall_us());
-    text.field("uptime_in_seconds", uptime_seconds);
-    text.field("uptime_in_days", uptime_seconds / 86_400);
-    text.field("hz", context.cx.worker.config().hz);
-    text.field("configured_hz", context.cx.worker.config().hz);
+    uptime_fields(text, context);
+    text.field("hz", config.hz);
+    text.field("configured_hz", config.hz);
     text.field("io_threads_active", 0);
-    text.field(
-        "availability_zone",
-        &context.cx.worker.config().cluster_zone,
-    );
+    text.field("availability_zone", &config.cluster_zone);
 
     text.field("worker_threads", hub.stats.workers.len());
     text.field("shards", hub.keyspace.shard_map().hash_shards());
@@ -81,6 +73,13 @@ pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             .unwrap_or(std::path::Path::new(""))
             .display(),
     );
+}
+
+pub(super) fn uptime_fields(text: &mut InfoText, context: &InfoContext<'_, '_>) {
+    let started_at = context.cx.hub.process.started_at;
+    let uptime_seconds = context.cx.unix_time().since(started_at).as_secs();
+    text.field("uptime_in_seconds", uptime_seconds);
+    text.field("uptime_in_days", uptime_seconds / 86_400);
 }
 
 pub(super) fn clients(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
@@ -110,17 +109,13 @@ pub(super) fn clients(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             .count(),
     );
 
-    let watching = |client: &Client| client.watched_keys.load(Ordering::Relaxed) > 0;
-    text.field(
-        "watching_clients",
-        list.iter().filter(|client| watching(client)).count(),
-    );
+    let watched_keys = list
+        .iter()
+        .map(|client| u64::from(client.watched_keys.load(Ordering::Relaxed)));
+    let watching = watched_keys.clone().filter(|&keys| keys > 0);
+    text.field("watching_clients", watching.count());
     text.field("clients_in_timeout_table", 0);
-    let watched = |client: &Client| u64::from(client.watched_keys.load(Ordering::Relaxed));
-    text.field(
-        "total_watched_keys",
-        list.iter().map(|client| watched(client)).sum::<u64>(),
-    );
+    text.field("total_watched_keys", watched_keys.sum::<u64>());
 
     let (blocking_keys, blocking_on_missing) = hub.clients.blocked.key_counts();
     text.field("total_blocking_keys", blocking_keys);
@@ -128,34 +123,20 @@ pub(super) fn clients(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
 }
 
 /// Returns 0 if the divisor is 0.
+pub(crate) fn quotient(above: f64, below: u64) -> f64 {
+    if below == 0 {
+        0.0
+    } else {
+        above / below as f64
+    }
+}
+
 fn ratio(above: u64, below: u64) -> String {
-    format!(
-        "{:.2}",
-        if below == 0 {
-            0.0
-        } else {
-            above as f64 / below as f64
-        }
-    )
+    format!("{:.2}", quotient(above as f64, below))
 }
 
 fn percent(part: u64, whole: u64) -> String {
-    format!(
-        "{:.2}%",
-        if whole == 0 {
-            0.0
-        } else {
-            part as f64 * 100.0 / whole as f64
-        }
-    )
-}
-
-/// Writes 0 for counters of features that do not exist here, because templates of monitoring tools
-/// expect them.
-pub(super) fn zeros(text: &mut InfoText, names: &[&str]) {
-    for name in names {
-        text.field(name, 0);
-    }
+    format!("{:.2}%", quotient(part as f64 * 100.0, whole))
 }
 
 fn allocator_fields(text: &mut InfoText, jemalloc: allocator::AllocatorBytes, resident: u64) {
@@ -376,15 +357,9 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("total_forks", 0);
     text.field("migrate_cached_sockets", 0);
     text.field("slave_expires_tracked_keys", 0);
-    zeros(text, &["active_defrag_hits", "active_defrag_misses"]);
-    zeros(
-        text,
-        &["active_defrag_key_hits", "active_defrag_key_misses"],
-    );
-    zeros(
-        text,
-        &["total_active_defrag_time", "current_active_defrag_time"],
-    );
+    text.zeros(&["active_defrag_hits", "active_defrag_misses"]);
+    text.zeros(&["active_defrag_key_hits", "active_defrag_key_misses"]);
+    text.zeros(&["total_active_defrag_time", "current_active_defrag_time"]);
 
     let tracked = hub.tracking.totals();
     text.field("tracking_total_keys", tracked.keys);
@@ -395,13 +370,10 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("total_error_replies", recent.error_replies);
     text.field("total_reads_processed", recent.reads_processed);
     text.field("total_writes_processed", recent.writes_processed);
-    zeros(
-        text,
-        &[
-            "io_threaded_reads_processed",
-            "io_threaded_writes_processed",
-        ],
-    );
+    text.zeros(&[
+        "io_threaded_reads_processed",
+        "io_threaded_writes_processed",
+    ]);
     text.field(
         "client_query_buffer_limit_disconnections",
         recent.query_limit_closed,

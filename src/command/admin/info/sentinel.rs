@@ -1,47 +1,26 @@
 //! INFO on the Sentinel port. It needs no permission, so it has nothing about the keys and the
 //! clients of other ports.
 
-use crate::admin::info::sections::zeros;
-use crate::admin::info::{InfoContext, InfoSection, InfoText, SectionVisibility};
+use crate::admin::info::SectionVisibility::Always;
+use crate::admin::info::sections::uptime_fields;
+use crate::admin::info::{InfoContext, InfoSection, InfoText};
 use crate::cluster::sentinel::{knows_master, other_sentinels};
 use larder_base::version::LARDER_VERSION;
 use larder_hub::clients::flag;
 
 pub(super) const SECTIONS: &[InfoSection] = &[
-    InfoSection {
-        name: "server",
-        title: "Server",
-        visibility: SectionVisibility::Always,
-        write: server,
-    },
-    InfoSection {
-        name: "clients",
-        title: "Clients",
-        visibility: SectionVisibility::Always,
-        write: clients,
-    },
-    InfoSection {
-        name: "sentinel",
-        title: "Sentinel",
-        visibility: SectionVisibility::Always,
-        write: sentinel,
-    },
+    InfoSection::new("Server", Always, server),
+    InfoSection::new("Clients", Always, clients),
+    InfoSection::new("Sentinel", Always, sentinel),
 ];
 
 fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
-    let hub = context.cx.hub;
-    let uptime_seconds = context
-        .cx
-        .unix_time()
-        .since(hub.process.started_at)
-        .as_secs();
     text.field("redis_version", context.cx.worker.config().redis_version);
     text.field("larder_version", LARDER_VERSION);
     text.field("redis_mode", "sentinel");
-    text.field("run_id", &hub.process.run_id);
+    text.field("run_id", &context.cx.hub.process.run_id);
     text.field("tcp_port", context.cx.worker.config().sentinel_port);
-    text.field("uptime_in_seconds", uptime_seconds);
-    text.field("uptime_in_days", uptime_seconds / 86_400);
+    uptime_fields(text, context);
 }
 
 fn clients(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
@@ -64,14 +43,11 @@ fn sentinel(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("sentinel_masters", usize::from(master.is_some()));
     text.field("sentinel_tilt", 0);
     text.field("sentinel_tilt_since_seconds", -1);
-    zeros(
-        text,
-        &[
-            "sentinel_running_scripts",
-            "sentinel_scripts_queue_length",
-            "sentinel_simulate_failure_flags",
-        ],
-    );
+    text.zeros(&[
+        "sentinel_running_scripts",
+        "sentinel_scripts_queue_length",
+        "sentinel_simulate_failure_flags",
+    ]);
     let Some(master) = master else { return };
     let line = format!(
         "name={},status={},address={}:{},slaves=0,sentinels={}",

@@ -141,7 +141,7 @@ impl SpecBuilder {
         self
     }
 
-    /// Sets the time complexity, as a sentence. Required.
+    /// Sets the time complexity, as a sentence. Required except for containers.
     pub const fn complexity(mut self, complexity: &'static str) -> Self {
         self.spec.complexity = complexity;
         self

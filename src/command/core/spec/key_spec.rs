@@ -107,11 +107,16 @@ impl KeySpec {
     /// Finds as many keys as the request says. The number is at `key_num_index` and the first key
     /// at `first_key`, both relative to `index`.
     pub const fn key_num(index: i32, key_num_index: i32, first_key: i32, step: i32) -> Self {
-        Self::new(BeginSearch::Index(index)).find_key_num(key_num_index, first_key, step)
+        let mut spec = Self::new(BeginSearch::Index(index));
+        spec.find_keys = FindKeys::KeyNum {
+            key_num_index,
+            first_key,
+            step,
+        };
+        spec
     }
 
-    /// Searches for `word` from position `start_from`. Requires [`find_range`](Self::find_range) or
-    /// [`find_key_num`](Self::find_key_num).
+    /// Searches for `word` from position `start_from`. Requires [`find_range`](Self::find_range).
     pub const fn keyword(word: &'static str, start_from: i32) -> Self {
         Self::new(BeginSearch::Keyword { word, start_from })
     }
@@ -136,16 +141,6 @@ impl KeySpec {
             last_key,
             step,
             limit,
-        };
-        self
-    }
-
-    /// Sets a counted list; see [`FindKeys::KeyNum`].
-    const fn find_key_num(mut self, key_num_index: i32, first_key: i32, step: i32) -> Self {
-        self.find_keys = FindKeys::KeyNum {
-            key_num_index,
-            first_key,
-            step,
         };
         self
     }

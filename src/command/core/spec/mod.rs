@@ -28,7 +28,6 @@
 //!     ])
 //!     .group(CommandGroup::Connection)
 //!     .since("2.4.0")
-//!     .complexity("Depends on the subcommand.")
 //!     .summary("Manages client connections.")
 //!     .finish(),
 //! ];
@@ -252,10 +251,12 @@ impl Spec {
         SpecBuilder::start(name, Some(handler), &[])
     }
 
-    /// Starts the spec of a container: a command that only groups subcommands. Its arity is -2, and
-    /// its group implies no ACL category.
+    /// Starts the spec of a container: a command that only groups subcommands. Its arity is -2, its
+    /// complexity depends on the subcommand, and its group implies no ACL category.
     pub const fn container(name: &'static str, subcommands: &'static [Spec]) -> SpecBuilder {
-        SpecBuilder::start(name, None, subcommands).arity(-2)
+        SpecBuilder::start(name, None, subcommands)
+            .arity(-2)
+            .complexity("Depends on the subcommand.")
     }
 
     /// Returns whether all of `flags` are set.
