@@ -3,6 +3,7 @@
 //! - `core`: command specs, the command table, session state, and the context of handlers.
 //! - `families`: the list of all commands.
 //! - `dispatch`: the path of a request: routing, checks, locks, execution, blocked clients.
+//! - `reply_parts`: fields of maps and arrays of strings, for the replies of many commands.
 //! - `data`: commands on keys, by data type.
 //! - `cache`: the commands for caches that Redis lacks.
 //! - `transaction`: MULTI, EXEC, WATCH.
@@ -27,5 +28,6 @@ pub mod families;
 pub mod import_client;
 pub mod new_settings;
 mod pubsub;
+mod reply_parts;
 pub mod scripting;
 pub mod transaction;

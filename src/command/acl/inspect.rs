@@ -7,6 +7,7 @@ use crate::acl::check::{Denied, denial};
 use crate::core::context::Cx;
 use crate::core::registry;
 use crate::core::spec::category;
+use crate::reply_parts::{write_integer, write_strings, write_text};
 use larder_base::clock::{UnixTime, millis};
 use larder_base::num::parse_i64;
 use larder_base::rng::fill_secret;
@@ -95,10 +96,7 @@ pub(super) fn getuser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         reply.bulk_str(flag);
     }
     reply.bulk_str("passwords");
-    reply.array(user.passwords.len());
-    for hash in &user.passwords {
-        reply.bulk_str(hash);
-    }
+    write_strings(reply, &user.passwords);
     write_selector(reply, &user.root);
     reply.bulk_str("selectors");
     reply.array(user.selectors.len());
@@ -110,13 +108,10 @@ pub(super) fn getuser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn write_selector(reply: &mut Reply, selector: &Selector) {
-    for (name, rules) in ["commands", "keys", "channels"]
-        .into_iter()
-        .zip(selector.rules())
-    {
-        reply.bulk_str(name);
-        reply.bulk_str(&rules);
-    }
+    let [commands, keys, channels] = selector.rules();
+    write_text(reply, "commands", commands);
+    write_text(reply, "keys", keys);
+    write_text(reply, "channels", channels);
 }
 
 pub(super) fn dryrun(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -210,35 +205,17 @@ pub(super) fn log(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn write_entry(reply: &mut Reply, entry: &DenialEntry, now: UnixTime) {
     let denial = &entry.denial;
     reply.map(10);
-    reply.bulk_str("count");
-    reply.integer(entry.count as i64);
-    let texts = [
-        denial.reason.name(),
-        denial.context,
-        &denial.object,
-        &denial.user,
-    ];
-    for (name, text) in ["reason", "context", "object", "username"]
-        .into_iter()
-        .zip(texts)
-    {
-        reply.bulk_str(name);
-        reply.bulk_str(text);
-    }
+    write_integer(reply, "count", entry.count as i64);
+    write_text(reply, "reason", denial.reason.name());
+    write_text(reply, "context", denial.context);
+    write_text(reply, "object", &denial.object);
+    write_text(reply, "username", &denial.user);
     reply.bulk_str("age-seconds");
     reply.double(millis(now.since(entry.updated_at)) as f64 / 1e3);
-    reply.bulk_str("client-info");
-    reply.bulk_str(entry.client.trim_end());
-    let numbers = [
-        entry.id,
-        entry.created_at.as_millis(),
-        entry.updated_at.as_millis(),
-    ];
-    for (name, number) in ["entry-id", "timestamp-created", "timestamp-last-updated"]
-        .into_iter()
-        .zip(numbers)
-    {
-        reply.bulk_str(name);
-        reply.integer(number as i64);
-    }
+    write_text(reply, "client-info", entry.client.trim_end());
+    write_integer(reply, "entry-id", entry.id as i64);
+    let created_ms = entry.created_at.as_millis();
+    write_integer(reply, "timestamp-created", created_ms as i64);
+    let updated_ms = entry.updated_at.as_millis();
+    write_integer(reply, "timestamp-last-updated", updated_ms as i64);
 }

@@ -16,58 +16,37 @@ const FLAGS: Flags = ADMIN | NOSCRIPT | LOADING | STALE;
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("acl", SUBCOMMANDS)
     .group(CommandGroup::Server)
     .since("6.0.0")
-    .complexity("Depends on the subcommand.")
     .summary("Manages users and their permissions.")
     .finish()];
 
 const SUBCOMMANDS: &[Spec] = &[
-    Spec::new("whoami", whoami)
+    user_row("whoami", whoami)
         .arity(2)
-        .flags(NOSCRIPT | LOADING | STALE)
-        .sentinel(SentinelRule::ByPermission)
-        .group(CommandGroup::Server)
-        .since("6.0.0")
         .complexity("O(1).")
         .summary("Returns the user of the connection.")
         .reply(Schema::Bulk)
         .finish(),
-    Spec::new("cat", cat)
+    user_row("cat", cat)
         .arity(-2)
-        .flags(NOSCRIPT | LOADING | STALE)
-        .sentinel(SentinelRule::ByPermission)
-        .group(CommandGroup::Server)
-        .since("6.0.0")
         .complexity("O(N) where N is the number of categories or commands.")
         .summary("Lists the ACL categories, or the commands of one category.")
         .args(&[Arg::string("categoryname").display("category").optional()])
         .reply(Schema::Array(&Schema::Bulk))
         .finish(),
-    Spec::new("users", users)
-        .arity(2)
-        .flags(FLAGS)
+    admin_row("users", users, 2, "6.0.0")
         .sentinel(SentinelRule::ByPermission)
-        .group(CommandGroup::Server)
-        .since("6.0.0")
         .complexity("O(1).")
         .summary("Lists the names of the ACL users.")
         .reply(Schema::Array(&Schema::Bulk))
         .finish(),
-    Spec::new("list", list)
-        .arity(2)
-        .flags(FLAGS)
+    admin_row("list", list, 2, "6.0.0")
         .sentinel(SentinelRule::ByPermission)
-        .group(CommandGroup::Server)
-        .since("6.0.0")
         .complexity("O(1).")
         .summary("Lists the ACL users with their rules.")
         .reply(Schema::Array(&Schema::Bulk))
         .finish(),
-    Spec::new("getuser", getuser)
-        .arity(3)
-        .flags(FLAGS)
+    admin_row("getuser", getuser, 3, "6.0.0")
         .sentinel(SentinelRule::ByPermission)
-        .group(CommandGroup::Server)
-        .since("6.0.0")
         .complexity("O(1).")
         .summary("Returns the ACL rules of a user.")
         .history(&[
@@ -143,12 +122,8 @@ const SUBCOMMANDS: &[Spec] = &[
         .summary("Writes the users to `aclfile`.")
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("genpass", genpass)
+    user_row("genpass", genpass)
         .arity(-2)
-        .flags(NOSCRIPT | LOADING | STALE)
-        .sentinel(SentinelRule::ByPermission)
-        .group(CommandGroup::Server)
-        .since("6.0.0")
         .complexity("O(1).")
         .summary("Returns a random password.")
         .args(&[Arg::integer("bits").optional()])
@@ -159,6 +134,15 @@ const SUBCOMMANDS: &[Spec] = &[
         ..help_row("6.0.0", CommandGroup::Server, 0)
     },
 ];
+
+/// The row of a subcommand that is not only for administrators.
+const fn user_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler)
+        .flags(NOSCRIPT | LOADING | STALE)
+        .sentinel(SentinelRule::ByPermission)
+        .group(CommandGroup::Server)
+        .since("6.0.0")
+}
 
 const fn admin_row(
     name: &'static str,

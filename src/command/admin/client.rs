@@ -8,12 +8,13 @@ use crate::admin::introspect::help_row;
 use crate::admin::tracking;
 use crate::core::client_line::client_line;
 use crate::core::context::Cx;
+use crate::core::options::Options;
 use crate::core::session::{Closing, ReplyMode};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::category::CONNECTION;
 use crate::core::spec::flags::{ADMIN, ALLOW_BUSY, Flags, LOADING, NOSCRIPT, STALE};
 use crate::core::spec::handling::SentinelRule;
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use larder_base::clock::UnixTime;
 use larder_base::num::parse_i64;
 use larder_hub::clients::blocked::{UnblockReason, Waiter};
@@ -25,7 +26,7 @@ use larder_resp::reply_schema::Schema;
 use std::sync::Arc;
 
 /// Flags of subcommands that affect only their own connection.
-pub(crate) const SELF_FLAGS: Flags = NOSCRIPT | LOADING | STALE;
+const SELF_FLAGS: Flags = NOSCRIPT | LOADING | STALE;
 /// Flags of subcommands that affect other connections.
 const ADMIN_FLAGS: Flags = ADMIN | SELF_FLAGS;
 
@@ -35,7 +36,6 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::container("client", SUBCOMMANDS)
     .group(CommandGroup::Connection)
     .categories_exactly(0)
     .since("2.4.0")
-    .complexity("Depends on the subcommand.")
     .summary("Shows and controls client connections.")
     .finish()];
 
@@ -68,33 +68,25 @@ const KILL_FILTERS: &[Arg] = &[
 ];
 
 const SUBCOMMANDS: &[Spec] = &[
-    Spec::new("id", id)
+    discovery_row("id", id)
         .arity(2)
-        .flags(SELF_FLAGS)
-        .sentinel(SentinelRule::Discovery)
-        .group(CommandGroup::Connection)
         .since("5.0.0")
         .complexity("O(1).")
         .summary("Returns the ID of the connection, which is never reused.")
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("info", info)
+    discovery_row("info", info)
         .arity(2)
-        .flags(SELF_FLAGS)
         .tips(&["nondeterministic_output"])
-        .sentinel(SentinelRule::Discovery)
-        .group(CommandGroup::Connection)
         .since("6.2.0")
         .complexity("O(1).")
         .summary("Returns information about the connection.")
         .reply(Schema::Verbatim)
         .finish(),
-    Spec::new("list", list)
+    admin_row("list", list)
         .arity(-2)
-        .flags(ADMIN_FLAGS)
         .tips(&["nondeterministic_output"])
         .sentinel(SentinelRule::ByPermission)
-        .group(CommandGroup::Connection)
         .since("2.4.0")
         .complexity("O(N log N) where N is the number of connections.")
         .summary("Lists client connections, optionally only those of a type or with given IDs.")
@@ -104,11 +96,9 @@ const SUBCOMMANDS: &[Spec] = &[
         ])
         .reply(Schema::Verbatim)
         .finish(),
-    Spec::new("kill", kill)
+    admin_row("kill", kill)
         .arity(-3)
-        .flags(ADMIN_FLAGS)
         .sentinel(SentinelRule::ByPermission)
-        .group(CommandGroup::Connection)
         .since("2.4.0")
         .complexity("O(N) where N is the number of connections.")
         .summary("Closes the connection with an address, or all that match the filters.")
@@ -122,11 +112,8 @@ const SUBCOMMANDS: &[Spec] = &[
         )])
         .reply(Schema::OneOf(&[Schema::Ok, Schema::Integer]))
         .finish(),
-    Spec::new("setname", set_own_name)
+    discovery_row("setname", set_own_name)
         .arity(3)
-        .flags(SELF_FLAGS)
-        .sentinel(SentinelRule::Discovery)
-        .group(CommandGroup::Connection)
         .since("2.6.9")
         .complexity("O(1).")
         .summary("Sets the name of the connection. An empty name removes it.")
@@ -134,21 +121,15 @@ const SUBCOMMANDS: &[Spec] = &[
         .args(&[Arg::string("connection-name")])
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("getname", get_name)
+    discovery_row("getname", get_name)
         .arity(2)
-        .flags(SELF_FLAGS)
-        .sentinel(SentinelRule::Discovery)
-        .group(CommandGroup::Connection)
         .since("2.6.9")
         .complexity("O(1).")
         .summary("Returns the name of the connection.")
         .reply(Schema::BulkOrNull)
         .finish(),
-    Spec::new("setinfo", set_info)
+    discovery_row("setinfo", set_info)
         .arity(4)
-        .flags(SELF_FLAGS)
-        .sentinel(SentinelRule::Discovery)
-        .group(CommandGroup::Connection)
         .since("7.2.0")
         .complexity("O(1).")
         .summary("Sets the name or version of the client library.")
@@ -159,11 +140,9 @@ const SUBCOMMANDS: &[Spec] = &[
         )])
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("no-evict", no_evict)
+    admin_row("no-evict", no_evict)
         .arity(3)
-        .flags(ADMIN_FLAGS)
         .sentinel(SentinelRule::ByPermission)
-        .group(CommandGroup::Connection)
         .since("7.0.0")
         .complexity("O(1).")
         .summary("Sets whether the connection is exempt from maxmemory-clients.")
@@ -180,20 +159,16 @@ const SUBCOMMANDS: &[Spec] = &[
         .args(&[ON_OFF])
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("import-source", import_source)
+    admin_row("import-source", import_source)
         .arity(3)
-        .flags(ADMIN_FLAGS)
-        .group(CommandGroup::Connection)
         .since("8.1.0")
         .complexity("O(1).")
         .summary("Sets whether the connection sees expired keys, which the server then keeps for an import.")
         .args(&[ON_OFF])
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("pause", pause)
+    admin_row("pause", pause)
         .arity(-3)
-        .flags(ADMIN_FLAGS)
-        .group(CommandGroup::Connection)
         .since("3.0.0")
         .complexity("O(1).")
         .summary("Suspends the commands of all clients for a number of milliseconds.")
@@ -206,20 +181,15 @@ const SUBCOMMANDS: &[Spec] = &[
         ])
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("unpause", unpause)
+    admin_row("unpause", unpause)
         .arity(2)
-        .flags(ADMIN_FLAGS)
-        .group(CommandGroup::Connection)
         .since("6.2.0")
         .complexity("O(N) where N is the number of connections.")
         .summary("Resumes the clients that CLIENT PAUSE suspended.")
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("reply", reply)
+    discovery_row("reply", reply)
         .arity(3)
-        .flags(SELF_FLAGS)
-        .sentinel(SentinelRule::Discovery)
-        .group(CommandGroup::Connection)
         .since("3.2.0")
         .complexity("O(1).")
         .summary("Sets whether the server replies to the commands of the connection.")
@@ -229,11 +199,9 @@ const SUBCOMMANDS: &[Spec] = &[
         )])
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("unblock", unblock)
+    admin_row("unblock", unblock)
         .arity(-3)
-        .flags(ADMIN_FLAGS)
         .sentinel(SentinelRule::ByPermission)
-        .group(CommandGroup::Connection)
         .since("5.0.0")
         .complexity("O(1).")
         .summary("Unblocks a client that waits in a blocking command.")
@@ -260,6 +228,22 @@ const SUBCOMMANDS: &[Spec] = &[
     tracking::GETREDIR,
     Spec { sentinel: SentinelRule::Discovery, ..help_row("5.0.0", CommandGroup::Connection, CONNECTION) },
 ];
+
+/// The row of a subcommand that affects only its own connection, and that every client of the
+/// Sentinel port may send.
+pub(super) const fn discovery_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler)
+        .flags(SELF_FLAGS)
+        .sentinel(SentinelRule::Discovery)
+        .group(CommandGroup::Connection)
+}
+
+/// The row of a subcommand for administrators.
+const fn admin_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler)
+        .flags(ADMIN_FLAGS)
+        .group(CommandGroup::Connection)
+}
 
 fn id(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     cx.reply.integer(cx.session.client.id as i64);
@@ -369,13 +353,10 @@ impl KillFilter {
             skip_me: true,
             ..Self::default()
         };
-        let mut at = 2;
-        while at < args.len() {
-            let Some(value) = args.get(at + 1) else {
-                return Err(Error::Syntax);
-            };
-
-            match args[at].to_ascii_lowercase().as_slice() {
+        let mut options = Options::new(args.from_index(2));
+        while let Some(name) = options.next_name() {
+            let value = options.value()?;
+            match name.as_bytes() {
                 b"id" => {
                     let id = parse_i64(value)
                         .and_then(|id| u64::try_from(id).ok())
@@ -398,7 +379,6 @@ impl KillFilter {
                 b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.skip_me = false,
                 _ => return Err(Error::Syntax),
             }
-            at += 2;
         }
         Ok(filter)
     }

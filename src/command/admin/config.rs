@@ -11,7 +11,7 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, LOADING, NOSCRIPT, STALE};
 use crate::core::spec::handling::AuditRule;
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::elements::checked_pattern;
 use crate::dispatch::locks;
 use crate::dispatch::redact;
@@ -41,16 +41,13 @@ const AGREED: [&str; 7] = [
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("config", SUBCOMMANDS)
     .group(CommandGroup::Server)
     .since("2.0.0")
-    .complexity("Depends on the subcommand.")
     .summary("Shows and changes configuration parameters.")
     .finish()];
 
 const SUBCOMMANDS: &[Spec] = &[
-    Spec::new("get", get)
+    row("get", get)
         .arity(-3)
-        .flags(ADMIN | NOSCRIPT | LOADING | STALE)
         .runs_while_joining()
-        .group(CommandGroup::Server)
         .since("2.0.0")
         .follows_database()
         .complexity("O(N) where N is the number of parameters times the number of patterns.")
@@ -59,12 +56,10 @@ const SUBCOMMANDS: &[Spec] = &[
         .args(&[Arg::string("parameter").multiple()])
         .reply(Schema::Map(&Schema::Bulk, &Schema::Bulk))
         .finish(),
-    Spec::new("set", set)
+    row("set", set)
         .arity(-4)
-        .flags(ADMIN | NOSCRIPT | LOADING | STALE)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .audit(AuditRule::Settings)
-        .group(CommandGroup::Server)
         .since("2.0.0")
         .secret_args(redact::config_set)
         .complexity("O(N) where N is the number of parameters given.")
@@ -73,21 +68,17 @@ const SUBCOMMANDS: &[Spec] = &[
         .args(&[Arg::block("data", &[Arg::string("parameter"), Arg::string("value")]).multiple()])
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("resetstat", resetstat)
+    row("resetstat", resetstat)
         .arity(2)
-        .flags(ADMIN | NOSCRIPT | LOADING | STALE)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .group(CommandGroup::Server)
         .since("2.0.0")
         .complexity("O(1).")
         .summary("Resets the statistics that INFO shows.")
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("rewrite", rewrite)
+    row("rewrite", rewrite)
         .arity(2)
-        .flags(ADMIN | NOSCRIPT | LOADING | STALE)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .group(CommandGroup::Server)
         .since("2.8.0")
         .complexity("O(1).")
         .summary("Writes the current configuration to the file and keeps its comments.")
@@ -95,6 +86,13 @@ const SUBCOMMANDS: &[Spec] = &[
         .finish(),
     help_row("5.0.0", CommandGroup::Server, 0),
 ];
+
+/// What the rows of all subcommands share.
+const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler)
+        .flags(ADMIN | NOSCRIPT | LOADING | STALE)
+        .group(CommandGroup::Server)
+}
 
 fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let patterns: Vec<&[u8]> = args
@@ -139,15 +137,8 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         name.eq_ignore_ascii_case(b"requirepass") && users::cluster_rejects(cx.hub, value)
     }) {
         let why =
-            "the cluster defines the user default; add the password with ACL SETUSER default first"
-                .to_owned();
-        return Err(Error::Custom(
-            ConfigError::Refused {
-                name: "requirepass".to_owned(),
-                why,
-            }
-            .to_string(),
-        ));
+            "the cluster defines the user default; add the password with ACL SETUSER default first";
+        return Err(refusal("requirepass", why.to_owned()));
     }
 
     // The agreed parameters come first: the command may have to retry while the cluster decides,
@@ -184,6 +175,12 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// The error for a value that a parameter cannot take now.
+fn refusal(name: &str, why: String) -> Error {
+    let name = name.to_owned();
+    Error::Custom(ConfigError::Refused { name, why }.to_string())
+}
+
 /// The name of a parameter, with its value unless that is a secret.
 fn shown_setting(hub: &Hub, param: &Param) -> String {
     match param.secret {
@@ -218,13 +215,7 @@ fn plan_agreed(hub: &Hub, pairs: &[(&[u8], &[u8])]) -> Result<agreed::Entries, E
             // A valid value of these can still fail, and the other nodes would have their part by
             // then.
             let why = format!("in a cluster, set it separately from {}", AGREED.join(", "));
-            return Err(Error::Custom(
-                ConfigError::Refused {
-                    name: param.name.to_owned(),
-                    why,
-                }
-                .to_string(),
-            ));
+            return Err(refusal(param.name, why));
         }
     }
     Ok(entries)

@@ -14,10 +14,11 @@ use crate::core::session::{Closing, ReplyMode};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ALLOW_BUSY, FAST, Flags, LOADING, NO_AUTH, NOSCRIPT, STALE};
 use crate::core::spec::handling::{GatewayRule, MultiRule, SentinelRule};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::keyspace;
 use crate::dispatch::{redact, restrictions};
 use crate::pubsub;
+use crate::reply_parts::{write_integer, write_text};
 use crate::transaction;
 use larder_base::num::parse_i64;
 use larder_base::wait::Wait;
@@ -38,25 +39,21 @@ const CREDENTIALS: &[Arg] = &[Arg::string("username"), Arg::string("password")];
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("auth", auth)
+    row("auth", auth)
         .arity(-2)
         .flags(ALWAYS)
-        .group(CommandGroup::Connection)
         .since("1.0.0")
         .secret_args(redact::auth)
-        .complexity("O(1).")
         .summary("Authenticates the connection.")
         .history(&[("6.0.0", "Added the username.")])
         .args(&[Arg::string("username").optional().since("6.0.0"), Arg::string("password")])
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("hello", hello)
+    row("hello", hello)
         .arity(-1)
         .flags(ALWAYS)
-        .group(CommandGroup::Connection)
         .since("6.0.0")
         .secret_args(redact::hello)
-        .complexity("O(1).")
         .summary("Sets the protocol version and returns information about the server.")
         .history(&[("6.2.0", "The protocol version became optional.")])
         .args(&[Arg::block(
@@ -70,16 +67,14 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .optional()])
         .reply(Schema::Map(&Schema::Bulk, &Schema::Any))
         .finish(),
-    Spec::new("ping", ping)
+    row("ping", ping)
         .arity(-1)
         .flags(FAST)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .group(CommandGroup::Connection)
         .since("1.0.0")
         .for_subscribers()
         .sentinel(SentinelRule::Discovery)
         .gateway(GatewayRule::AnyNode)
-        .complexity("O(1).")
         .summary("Returns PONG, or the given message, to show that the server is alive.")
         .args(&[Arg::string("message").optional()])
         .reply(Schema::OneOf(&[
@@ -88,84 +83,76 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Schema::Tuple(&[Schema::Bulk, Schema::Bulk]),
         ]))
         .finish(),
-    Spec::new("echo", echo)
+    row("echo", echo)
         .arity(2)
         .flags(LOADING | STALE | FAST)
-        .group(CommandGroup::Connection)
         .since("1.0.0")
         .gateway(GatewayRule::AnyNode)
-        .complexity("O(1).")
         .summary("Returns the given message.")
         .args(&[Arg::string("message")])
         .reply(Schema::Bulk)
         .finish(),
-    Spec::new("quit", quit)
+    row("quit", quit)
         .arity(-1)
         .flags(ALWAYS)
-        .group(CommandGroup::Connection)
         .since("1.0.0")
         .multi(MultiRule::RunAtOnce)
         .for_subscribers()
-        .complexity("O(1).")
         .summary("Closes the connection.")
         .deprecated("7.2.0", "just closing the connection")
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("reset", reset)
+    row("reset", reset)
         .arity(1)
         .flags(ALWAYS)
-        .group(CommandGroup::Connection)
         .since("6.2.0")
         .multi(MultiRule::RunAtOnce)
         .for_subscribers()
-        .complexity("O(1).")
         .summary("Resets the connection to its initial state.")
         .reply(Schema::Exactly("RESET"))
         .finish(),
-    Spec::new("select", select)
+    row("select", select)
         .arity(2)
         .flags(LOADING | STALE | FAST)
-        .group(CommandGroup::Connection)
         .since("1.0.0")
         .gateway(GatewayRule::Select)
-        .complexity("O(1).")
         .summary("Selects the database of the connection.")
         .args(&[Arg::integer("index")])
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("readonly", readonly)
-        .arity(1)
+    cluster_row("readonly", readonly)
         .flags(LOADING | STALE | FAST)
-        .group(CommandGroup::Cluster)
-        .categories_exactly(crate::core::spec::category::CONNECTION)
-        .since("3.0.0")
-        .complexity("O(1).")
         .summary("Enables reads from replicas, whose values may be outdated.")
-        .reply(Schema::Ok)
         .finish(),
-    Spec::new("readwrite", readwrite)
-        .arity(1)
+    cluster_row("readwrite", readwrite)
         .flags(LOADING | STALE | FAST)
-        .group(CommandGroup::Cluster)
-        .categories_exactly(crate::core::spec::category::CONNECTION)
-        .since("3.0.0")
-        .complexity("O(1).")
         .summary("Disables reads from replicas.")
-        .reply(Schema::Ok)
         .finish(),
-    Spec::new("asking", ok_in_cluster)
-        .arity(1)
+    cluster_row("asking", ok_in_cluster)
         .flags(FAST)
-        .group(CommandGroup::Cluster)
-        .categories_exactly(crate::core::spec::category::CONNECTION)
-        .since("3.0.0")
-        .complexity("O(1).")
         .summary(
             "Announces a request after an ASK redirection. It has no effect, and fails outside a cluster.",
         )
-        .reply(Schema::Ok)
         .finish(),
 ];
+
+/// The row of a command for all clients.
+const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler)
+        .group(CommandGroup::Connection)
+        .complexity("O(1).")
+}
+
+/// The row of a command that only the clients of a cluster send.
+const fn cluster_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler)
+        .arity(1)
+        .group(CommandGroup::Cluster)
+        .categories_exactly(crate::core::spec::category::CONNECTION)
+        .since("3.0.0")
+        .complexity("O(1).")
+        .reply(Schema::Ok)
+}
 
 fn auth(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     match args.len() {
@@ -181,16 +168,12 @@ fn auth(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn hello(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let protocol = match args
-        .get(1)
-        .map(|version| parse_i64(version).ok_or(Error::ProtoNotAnInteger))
-    {
+    let protocol = match args.get(1).map(parse_i64) {
         None => None,
-        Some(version) => match version? {
-            2 => Some(Proto::Resp2),
-            3 => Some(Proto::Resp3),
-            _ => return Err(Error::NoProto),
-        },
+        Some(Some(2)) => Some(Proto::Resp2),
+        Some(Some(3)) => Some(Proto::Resp3),
+        Some(Some(_)) => return Err(Error::NoProto),
+        Some(None) => return Err(Error::ProtoNotAnInteger),
     };
 
     let mut credentials = None;
@@ -257,25 +240,20 @@ fn describe_server(cx: &mut Cx<'_>) {
 
     let reply = &mut *cx.reply;
     reply.map(6 + usize::from(!is_sentinel) + usize::from(!zone.is_empty()));
-    reply.bulk_str("server");
-    reply.bulk_str("redis");
-    reply.bulk_str("version");
-    reply.bulk_str(&cx.worker.config().redis_version.to_string());
-    reply.bulk_str("proto");
-    reply.integer(if reply.proto() == Proto::Resp3 { 3 } else { 2 });
-    reply.bulk_str("id");
-    reply.integer(cx.session.client.id as i64);
-    reply.bulk_str("mode");
-    reply.bulk_str(mode);
+    write_text(reply, "server", "redis");
+    let version = cx.worker.config().redis_version.to_string();
+    write_text(reply, "version", version);
+    let protocol = if reply.proto() == Proto::Resp3 { 3 } else { 2 };
+    write_integer(reply, "proto", protocol);
+    write_integer(reply, "id", cx.session.client.id as i64);
+    write_text(reply, "mode", mode);
     if !is_sentinel {
-        reply.bulk_str("role");
-        reply.bulk_str(if is_replica { "replica" } else { "master" });
+        write_text(reply, "role", if is_replica { "replica" } else { "master" });
     }
     reply.bulk_str("modules");
     reply.array(0);
     if !zone.is_empty() {
-        reply.bulk_str("availability_zone");
-        reply.bulk_str(zone);
+        write_text(reply, "availability_zone", zone);
     }
 }
 

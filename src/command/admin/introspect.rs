@@ -12,8 +12,9 @@ use crate::core::spec::category::{self, Categories};
 use crate::core::spec::flags::{FLAG_NAMES, LOADING, NO_MANDATORY_KEYS, STALE};
 use crate::core::spec::handling::{GatewayRule, SentinelRule};
 use crate::core::spec::key_spec::{BeginSearch, FindKeys, KEY_FLAG_NAMES, KeyFlags, KeySpec};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::elements::checked_pattern;
+use crate::reply_parts::{write_integer, write_strings, write_text};
 use larder_base::glob;
 use larder_hub::clients::flag;
 use larder_resp::args::Args;
@@ -22,43 +23,28 @@ use larder_resp::reply::Reply;
 use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
-pub(crate) const COMMANDS: &[Spec] = &[Spec::new("command", info_all)
+pub(crate) const COMMANDS: &[Spec] = &[row("command", info_all)
     .subcommands(SUBCOMMANDS)
     .arity(-1)
-    .flags(LOADING | STALE)
-    .categories_exactly(category::CONNECTION)
     .tips(&["nondeterministic_output_order"])
-    .sentinel(SentinelRule::ByPermission)
-    .group(CommandGroup::Server)
     .since("2.8.13")
-    .gateway(GatewayRule::AnyNode)
     .complexity("O(N) where N is the number of commands.")
     .summary("Returns the arity, flags, keys, categories and subcommands of all commands.")
     .reply(Schema::Array(&DESCRIPTION))
     .finish()];
 
 const SUBCOMMANDS: &[Spec] = &[
-    Spec::new("count", count)
+    row("count", count)
         .arity(2)
-        .flags(LOADING | STALE)
-        .categories_exactly(category::CONNECTION)
-        .sentinel(SentinelRule::ByPermission)
-        .group(CommandGroup::Server)
         .since("2.8.13")
-        .gateway(GatewayRule::AnyNode)
         .complexity("O(1).")
         .summary("Returns the number of commands, without subcommands.")
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("info", info)
+    row("info", info)
         .arity(-2)
-        .flags(LOADING | STALE)
-        .categories_exactly(category::CONNECTION)
         .tips(&["nondeterministic_output_order"])
-        .sentinel(SentinelRule::ByPermission)
-        .group(CommandGroup::Server)
         .since("2.8.13")
-        .gateway(GatewayRule::AnyNode)
         .complexity("O(N) where N is the number of commands requested.")
         .summary(
             "Returns information about the given commands, or all. An unknown name gives null.",
@@ -67,29 +53,19 @@ const SUBCOMMANDS: &[Spec] = &[
         .args(&[Arg::string("command-name").optional().multiple()])
         .reply(Schema::Array(&Schema::OneOf(&[DESCRIPTION, Schema::Null])))
         .finish(),
-    Spec::new("docs", docs)
+    row("docs", docs)
         .arity(-2)
-        .flags(LOADING | STALE)
-        .categories_exactly(category::CONNECTION)
         .tips(&["nondeterministic_output_order"])
-        .sentinel(SentinelRule::ByPermission)
-        .group(CommandGroup::Server)
         .since("7.0.0")
-        .gateway(GatewayRule::AnyNode)
         .complexity("O(N) where N is the number of commands requested.")
         .summary("Returns the documentation of the given commands, or of all.")
         .args(&[Arg::string("command-name").optional().multiple()])
         .reply(Schema::Map(&Schema::Bulk, &DOCUMENTATION))
         .finish(),
-    Spec::new("list", list)
+    row("list", list)
         .arity(-2)
-        .flags(LOADING | STALE)
-        .categories_exactly(category::CONNECTION)
         .tips(&["nondeterministic_output_order"])
-        .sentinel(SentinelRule::ByPermission)
-        .group(CommandGroup::Server)
         .since("7.0.0")
-        .gateway(GatewayRule::AnyNode)
         .complexity("O(N) where N is the number of commands.")
         .summary(
             "Returns the names of all commands and subcommands, or of those that match a filter.",
@@ -106,27 +82,17 @@ const SUBCOMMANDS: &[Spec] = &[
         .optional()])
         .reply(Schema::Array(&Schema::Bulk))
         .finish(),
-    Spec::new("getkeys", get_keys)
+    row("getkeys", get_keys)
         .arity(-3)
-        .flags(LOADING | STALE)
-        .categories_exactly(category::CONNECTION)
-        .sentinel(SentinelRule::ByPermission)
-        .group(CommandGroup::Server)
         .since("2.8.13")
-        .gateway(GatewayRule::AnyNode)
         .complexity("O(N) where N is the number of arguments.")
         .summary("Returns the keys in a complete command.")
         .args(&FULL_COMMAND)
         .reply(Schema::Array(&Schema::Bulk))
         .finish(),
-    Spec::new("getkeysandflags", get_keys_and_flags)
+    row("getkeysandflags", get_keys_and_flags)
         .arity(-3)
-        .flags(LOADING | STALE)
-        .categories_exactly(category::CONNECTION)
-        .sentinel(SentinelRule::ByPermission)
-        .group(CommandGroup::Server)
         .since("7.0.0")
-        .gateway(GatewayRule::AnyNode)
         .complexity("O(N) where N is the number of arguments.")
         .summary("Returns the keys in a complete command, with their access flags.")
         .args(&FULL_COMMAND)
@@ -164,6 +130,16 @@ const FULL_COMMAND: [Arg; 2] = [
     Arg::string("command"),
     Arg::string("arg").optional().multiple(),
 ];
+
+/// The row of COMMAND or of one of its subcommands.
+const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler)
+        .flags(LOADING | STALE)
+        .categories_exactly(category::CONNECTION)
+        .sentinel(SentinelRule::ByPermission)
+        .group(CommandGroup::Server)
+        .gateway(GatewayRule::AnyNode)
+}
 
 /// Returns the HELP subcommand of a container, with the group and categories of its siblings.
 pub(crate) const fn help_row(
@@ -264,10 +240,7 @@ fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         .filter(|entry| filter.matches(entry))
         .map(|entry| entry.full_name.as_str())
         .collect();
-    cx.reply.array(names.len());
-    for name in names {
-        cx.reply.bulk_str(name);
-    }
+    write_strings(cx.reply, &names);
     Ok(())
 }
 
@@ -426,8 +399,7 @@ fn write_key_spec(reply: &mut Reply, rule: &KeySpec) {
             reply.bulk_str("spec");
             reply.map(2);
             write_text(reply, "keyword", word);
-            reply.bulk_str("startfrom");
-            reply.integer(i64::from(start_from));
+            write_integer(reply, "startfrom", i64::from(start_from));
         }
         BeginSearch::Unknown => write_rule(reply, "unknown", &[]),
     }
@@ -467,15 +439,8 @@ fn write_rule(reply: &mut Reply, kind: &str, numbers: &[(&str, i32)]) {
     reply.bulk_str("spec");
     reply.map(numbers.len());
     for (name, number) in numbers {
-        reply.bulk_str(name);
-        reply.integer(i64::from(*number));
+        write_integer(reply, name, i64::from(*number));
     }
-}
-
-/// Writes a field whose value is a bulk string.
-fn write_text(reply: &mut Reply, name: &str, text: &str) {
-    reply.bulk_str(name);
-    reply.bulk_str(text);
 }
 
 fn write_docs_map<'a>(reply: &mut Reply, len: usize, entries: impl Iterator<Item = &'a Command>) {
@@ -580,8 +545,7 @@ fn write_arg(reply: &mut Reply, arg: &Arg) {
     }
 
     if let Some(index) = arg.key_spec_index {
-        reply.bulk_str("key_spec_index");
-        reply.integer(index as i64);
+        write_integer(reply, "key_spec_index", index as i64);
     }
     for (name, text) in texts {
         write_text(reply, name, text);

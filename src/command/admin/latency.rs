@@ -10,7 +10,7 @@ use crate::core::context::Cx;
 use crate::core::registry::{self, Command};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, FAST, Flags, LOADING, NOSCRIPT, STALE};
-use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use larder_hub::stats::histogram::Distribution;
 use larder_hub::stats::latency::{LatencyEvent, LatencySample};
 use larder_resp::args::Args;
@@ -21,7 +21,6 @@ use larder_resp::reply_schema::Schema;
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("latency", SUBCOMMANDS)
     .group(CommandGroup::Server)
     .since("2.8.13")
-    .complexity("Depends on the subcommand.")
     .summary("Shows latency events and the latency distribution of commands.")
     .finish()];
 
@@ -37,35 +36,33 @@ const GRAPH_ROWS: u64 = 8;
 const GRAPH_COLUMNS: usize = 80;
 
 const SUBCOMMANDS: &[Spec] = &[
-    query_spec(
-        "latest",
-        2,
-        latest,
-        "O(N) where N is the number of events.",
-        "Returns the latest and the longest sample of every event.",
-        &[],
-        Schema::Array(&Schema::Tuple(&[
+    row("latest", latest)
+        .arity(2)
+        .complexity("O(N) where N is the number of events.")
+        .summary("Returns the latest and the longest sample of every event.")
+        .reply(Schema::Array(&Schema::Tuple(&[
             Schema::Bulk,
             Schema::Integer,
             Schema::Integer,
             Schema::Integer,
-        ])),
-    ),
-    query_spec(
-        "history",
-        3,
-        history,
-        "O(N) where N is the number of samples.",
-        "Returns the samples of an event, oldest first: Unix time in seconds, latency in milliseconds.",
-        &[Arg::string("event")],
-        Schema::Array(&Schema::Tuple(&[Schema::Integer, Schema::Integer])),
-    ),
-    Spec::new("reset", reset)
+        ])))
+        .finish(),
+    row("history", history)
+        .arity(3)
+        .complexity("O(N) where N is the number of samples.")
+        .summary(
+            "Returns the samples of an event, oldest first: Unix time in seconds, latency in \
+             milliseconds.",
+        )
+        .args(&[Arg::string("event")])
+        .reply(Schema::Array(&Schema::Tuple(&[
+            Schema::Integer,
+            Schema::Integer,
+        ])))
+        .finish(),
+    row("reset", reset)
         .arity(-2)
-        .flags(FLAGS)
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum"])
-        .group(CommandGroup::Server)
-        .since("2.8.13")
         .complexity("O(1).")
         .summary(
             "Removes the samples of the given events, or of all, and returns the number of events.",
@@ -73,29 +70,21 @@ const SUBCOMMANDS: &[Spec] = &[
         .args(&[Arg::string("event").optional().multiple()])
         .reply(Schema::Integer)
         .finish(),
-    query_spec(
-        "doctor",
-        2,
-        doctor,
-        "O(N) where N is the number of samples.",
-        "Returns a report about the events, with advice.",
-        &[],
-        Schema::Verbatim,
-    ),
-    query_spec(
-        "graph",
-        3,
-        graph,
-        "O(N) where N is the number of samples.",
-        "Draws the samples of an event as a graph.",
-        &[Arg::string("event")],
-        Schema::Verbatim,
-    ),
-    Spec::new("histogram", histogram)
+    row("doctor", doctor)
+        .arity(2)
+        .complexity("O(N) where N is the number of samples.")
+        .summary("Returns a report about the events, with advice.")
+        .reply(Schema::Verbatim)
+        .finish(),
+    row("graph", graph)
+        .arity(3)
+        .complexity("O(N) where N is the number of samples.")
+        .summary("Draws the samples of an event as a graph.")
+        .args(&[Arg::string("event")])
+        .reply(Schema::Verbatim)
+        .finish(),
+    row("histogram", histogram)
         .arity(-2)
-        .flags(FLAGS)
-        .tips(TIPS)
-        .group(CommandGroup::Server)
         .since("7.0.0")
         .complexity("O(N) where N is the number of commands.")
         .summary("Returns the cumulative latency distribution of the given commands, or of all.")
@@ -108,26 +97,13 @@ const SUBCOMMANDS: &[Spec] = &[
     help_row("2.8.13", CommandGroup::Server, 0),
 ];
 
-const fn query_spec(
-    name: &'static str,
-    arity: i32,
-    handler: Handler,
-    complexity: &'static str,
-    summary: &'static str,
-    args: &'static [Arg],
-    schema: Schema,
-) -> Spec {
+/// What the rows of most subcommands share.
+const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
     Spec::new(name, handler)
-        .arity(arity)
         .flags(FLAGS)
         .tips(TIPS)
         .group(CommandGroup::Server)
         .since("2.8.13")
-        .complexity(complexity)
-        .summary(summary)
-        .args(args)
-        .reply(schema)
-        .finish()
 }
 
 /// Adds a command to the latency monitor if it took at least `latency-monitor-threshold`.

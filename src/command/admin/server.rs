@@ -78,7 +78,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
     )
     .group(CommandGroup::Server)
     .since("4.0.0")
-    .complexity("Depends on the subcommand.")
     .summary("Lists modules. None can be loaded.")
     .finish(),
     Spec::new("lolwut", lolwut)

@@ -6,8 +6,9 @@ use crate::core::key_positions;
 use crate::core::registry::Command;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, LOADING, SKIP_SLOWLOG, STALE};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::dispatch::redact::{REDACTED, is_secret};
+use crate::reply_parts::write_strings;
 use larder_base::num::parse_i64;
 use larder_base::text::printable;
 use larder_hub::stats::slowlog::{ARG_BYTES_MAX, ARGS_MAX, SlowlogEntry};
@@ -22,17 +23,13 @@ const COUNT_DEFAULT: usize = 10;
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("slowlog", SUBCOMMANDS)
     .group(CommandGroup::Server)
     .since("2.2.12")
-    .complexity("Depends on the subcommand.")
     .summary("Shows the log of slow commands.")
     .finish()];
 
 const SUBCOMMANDS: &[Spec] = &[
-    Spec::new("get", get)
+    row("get", get)
         .arity(-2)
-        .flags(ADMIN | LOADING | STALE)
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
-        .group(CommandGroup::Server)
-        .since("2.2.12")
         .follows_database()
         .complexity("O(N) where N is the number of entries returned.")
         .summary("Returns the latest entries of the slow log.")
@@ -40,27 +37,21 @@ const SUBCOMMANDS: &[Spec] = &[
         .args(&[Arg::integer("count").optional()])
         .reply(Schema::Array(&ENTRY))
         .finish(),
-    Spec::new("len", len)
+    row("len", len)
         .arity(2)
-        .flags(ADMIN | LOADING | STALE)
         .tips(&[
             "request_policy:all_nodes",
             "response_policy:agg_sum",
             "nondeterministic_output",
         ])
-        .group(CommandGroup::Server)
-        .since("2.2.12")
         .follows_database()
         .complexity("O(1).")
         .summary("Returns the number of entries in the slow log.")
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("reset", reset)
+    row("reset", reset)
         .arity(2)
-        .flags(ADMIN | LOADING | STALE)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .group(CommandGroup::Server)
-        .since("2.2.12")
         .complexity("O(N) where N is the number of entries.")
         .summary("Removes all entries from the slow log.")
         .reply(Schema::Ok)
@@ -76,6 +67,14 @@ const ENTRY: Schema = Schema::Tuple(&[
     Schema::Bulk,
     Schema::Bulk,
 ]);
+
+/// What the rows of all subcommands share.
+const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler)
+        .flags(ADMIN | LOADING | STALE)
+        .group(CommandGroup::Server)
+        .since("2.2.12")
+}
 
 fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let count = match args.get(2) {
@@ -98,10 +97,7 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.integer(slow.id as i64);
         cx.reply.integer(slow.at_seconds as i64);
         cx.reply.integer(slow.took_us as i64);
-        cx.reply.array(slow.args.len());
-        for arg in &slow.args {
-            cx.reply.bulk(arg);
-        }
+        write_strings(cx.reply, &slow.args);
         cx.reply.bulk_str(&slow.peer);
         cx.reply.bulk_str(&slow.name);
     }

@@ -3,14 +3,15 @@
 //! `dispatch::invalidation` records the keys that clients read, and sends the invalidation
 //! messages. For clients of the gateway, `gateway::plan::caching` records those on other nodes.
 
-use crate::admin::client::{SELF_FLAGS, parse_on_off};
+use crate::admin::client::{discovery_row, parse_on_off};
 use crate::core::client_line::redirect_of;
 use crate::core::context::Cx;
+use crate::core::options::Options;
 use crate::core::session::{CachingMode, CachingState, Session};
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
-use crate::core::spec::handling::SentinelRule;
-use crate::core::spec::{CommandGroup, Spec};
 use crate::dispatch::invalidation::{collect_invalidations, send_invalidations};
+use crate::reply_parts::{write_integer, write_strings};
 use larder_base::num::parse_i64;
 use larder_base::sort::ColdSort;
 use larder_hub::Hub;
@@ -22,11 +23,8 @@ use larder_resp::reply_schema::Schema;
 use std::sync::atomic::Ordering;
 
 /// The row of CLIENT TRACKING.
-pub(crate) const TRACKING: Spec = Spec::new("tracking", tracking)
+pub(crate) const TRACKING: Spec = discovery_row("tracking", tracking)
     .arity(-3)
-    .flags(SELF_FLAGS)
-    .sentinel(SentinelRule::Discovery)
-    .group(CommandGroup::Connection)
     .since("6.0.0")
     .all_shards()
     .complexity("O(1), or O(N) where N is the number of prefixes.")
@@ -47,11 +45,8 @@ pub(crate) const TRACKING: Spec = Spec::new("tracking", tracking)
     .finish();
 
 /// The row of CLIENT CACHING.
-pub(crate) const CACHING: Spec = Spec::new("caching", caching)
+pub(crate) const CACHING: Spec = discovery_row("caching", caching)
     .arity(3)
-    .flags(SELF_FLAGS)
-    .sentinel(SentinelRule::Discovery)
-    .group(CommandGroup::Connection)
     .since("6.0.0")
     .complexity("O(1).")
     .summary("Sets whether the keys of the next command or transaction are tracked.")
@@ -63,11 +58,8 @@ pub(crate) const CACHING: Spec = Spec::new("caching", caching)
     .finish();
 
 /// The row of CLIENT TRACKINGINFO.
-pub(crate) const TRACKINGINFO: Spec = Spec::new("trackinginfo", tracking_info)
+pub(crate) const TRACKINGINFO: Spec = discovery_row("trackinginfo", tracking_info)
     .arity(2)
-    .flags(SELF_FLAGS)
-    .sentinel(SentinelRule::Discovery)
-    .group(CommandGroup::Connection)
     .since("6.2.0")
     .complexity("O(1).")
     .summary("Returns the state of client-side caching for the connection.")
@@ -75,11 +67,8 @@ pub(crate) const TRACKINGINFO: Spec = Spec::new("trackinginfo", tracking_info)
     .finish();
 
 /// The row of CLIENT GETREDIR.
-pub(crate) const GETREDIR: Spec = Spec::new("getredir", get_redir)
+pub(crate) const GETREDIR: Spec = discovery_row("getredir", get_redir)
     .arity(2)
-    .flags(SELF_FLAGS)
-    .sentinel(SentinelRule::Discovery)
-    .group(CommandGroup::Connection)
     .since("6.0.0")
     .complexity("O(1).")
     .summary(
@@ -100,10 +89,11 @@ struct TrackingRequest<'a> {
 impl<'a> TrackingRequest<'a> {
     fn parse(cx: &Cx<'_>, args: Args<'a>) -> Result<Self, Error> {
         let mut request = Self::default();
-        let mut at = 3;
-        while let Some(option) = args.get(at) {
-            match (option.to_ascii_lowercase().as_slice(), args.get(at + 1)) {
-                (b"redirect", Some(id)) => {
+        let mut words = Options::new(args.from_index(3));
+        while let Some(name) = words.next_name() {
+            match name.as_bytes() {
+                b"redirect" => {
+                    let id = words.value()?;
                     if request.options.redirect != 0 {
                         return Err(Error::err(
                             "A client can only redirect to a single other client",
@@ -116,19 +106,14 @@ impl<'a> TrackingRequest<'a> {
                     request.options.redirect = known.ok_or(Error::Fixed(
                         "ERR The client ID you want redirect to does not exist",
                     ))?;
-                    at += 1;
                 }
-                (b"prefix", Some(prefix)) => {
-                    request.prefixes.push(prefix);
-                    at += 1;
-                }
-                (b"bcast", _) => request.options.bcast = true,
-                (b"optin", _) => request.optin = true,
-                (b"optout", _) => request.optout = true,
-                (b"noloop", _) => request.options.noloop = true,
+                b"prefix" => request.prefixes.push(words.value()?),
+                b"bcast" => request.options.bcast = true,
+                b"optin" => request.optin = true,
+                b"optout" => request.optout = true,
+                b"noloop" => request.options.noloop = true,
                 _ => return Err(Error::Syntax),
             }
-            at += 1;
         }
         Ok(request)
     }
@@ -366,14 +351,10 @@ fn tracking_info(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         reply.bulk_str(word);
     }
 
-    reply.bulk_str("redirect");
-    reply.integer(redirect_of(client));
+    write_integer(reply, "redirect", redirect_of(client));
     reply.bulk_str("prefixes");
     let prefixes = cx.hub.tracking.prefixes_of(client);
-    reply.array(prefixes.len());
-    for prefix in &prefixes {
-        reply.bulk(prefix);
-    }
+    write_strings(reply, &prefixes);
     Ok(())
 }
 

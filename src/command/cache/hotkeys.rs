@@ -9,6 +9,7 @@ use crate::core::context::Cx;
 use crate::core::spec::flags::{ADMIN, NOSCRIPT};
 use crate::core::spec::handling::{GatewayRule, NodeMerge};
 use crate::core::spec::{CommandGroup, Spec};
+use crate::reply_parts::{write_integer, write_text};
 use larder_hub::stats::usage::HOT_KEYS_MAX;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -18,7 +19,6 @@ use larder_resp::reply_schema::Schema;
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("hotkeys", SUBCOMMANDS)
     .group(CommandGroup::Server)
     .since("8.6.0")
-    .complexity("Depends on the subcommand.")
     .summary("Shows the keys with the most requests.")
     .finish()];
 
@@ -66,13 +66,10 @@ fn get(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     cx.reply.array(shown.len());
     for key in shown {
         cx.reply.map(3);
-        cx.reply.bulk_str("key");
-        cx.reply.bulk(&key.name);
-        cx.reply.bulk_str("db");
-        cx.reply.integer(key.db as i64);
+        write_text(cx.reply, "key", &key.name);
+        write_integer(cx.reply, "db", key.db as i64);
         // The gateway expects this number at the end.
-        cx.reply.bulk_str("qps");
-        cx.reply.integer(key.per_second as i64);
+        write_integer(cx.reply, "qps", key.per_second as i64);
     }
     Ok(())
 }

@@ -5,7 +5,8 @@ use crate::cache::{prefix_stats, rule_sources};
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, LOADING, NO_MULTI, NOSCRIPT, STALE};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
+use crate::reply_parts::{write_integer, write_optional, write_text};
 use larder_cache_policy::prefix_rules::definition::{self, RuleOptions, RuleScope};
 use larder_cache_policy::prefix_rules::lookup::Rule;
 use larder_hub::events::action::{Action, Cause};
@@ -18,7 +19,6 @@ use larder_resp::reply_schema::Schema;
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("prefix", SUBCOMMANDS)
     .group(CommandGroup::Server)
     .since("1.0.0")
-    .complexity("Depends on the subcommand.")
     .summary("Manages the rules for the keys with a prefix.")
     .finish()];
 
@@ -26,12 +26,9 @@ const DB: Arg = Arg::integer("index").token("DB").optional();
 const YES_OR_NO: &[Arg] = &[Arg::flag("yes", "YES"), Arg::flag("no", "NO")];
 
 const SUBCOMMANDS: &[Spec] = &[
-    Spec::new("set", set)
+    row("set", set)
         .arity(-3)
         .flags(ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE)
-        .group(CommandGroup::Server)
-        .since("1.0.0")
-        .complexity("O(N) where N is the number of rules.")
         .summary("Creates or replaces the rule for the keys with a prefix.")
         .args(&[
             Arg::string("prefix"),
@@ -50,29 +47,23 @@ const SUBCOMMANDS: &[Spec] = &[
         ])
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("del", del)
+    row("del", del)
         .arity(-3)
         .flags(ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE)
-        .group(CommandGroup::Server)
-        .since("1.0.0")
-        .complexity("O(N) where N is the number of rules.")
         .summary("Removes a rule that PREFIX SET has created.")
         .args(&[Arg::string("prefix"), DB])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("list", list)
+    row("list", list)
         .arity(2)
         .flags(ADMIN | NOSCRIPT | LOADING | STALE)
-        .group(CommandGroup::Server)
-        .since("1.0.0")
-        .complexity("O(N) where N is the number of rules.")
         .summary("Returns the rules in effect.")
         .reply(Schema::Array(&Schema::Map(
             &Schema::Bulk,
             &Schema::OneOf(&[Schema::BulkOrNull, Schema::Integer]),
         )))
         .finish(),
-    Spec::new("stats", prefix_stats::stats)
+    row("stats", prefix_stats::stats)
         .arity(-2)
         .flags(ADMIN | NOSCRIPT | NO_MULTI | STALE)
         .tips(&[
@@ -80,27 +71,29 @@ const SUBCOMMANDS: &[Spec] = &[
             "request_policy:all_shards",
             "response_policy:special",
         ])
-        .group(CommandGroup::Server)
-        .since("1.0.0")
-        .complexity("O(N) where N is the number of rules.")
         .summary(
             "Returns the use of this node's keys, for each rule and for the most used prefixes.",
         )
         .args(&[Arg::string("prefix").optional()])
         .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any)))
         .finish(),
-    Spec::new("resetstat", prefix_stats::reset)
+    row("resetstat", prefix_stats::reset)
         .arity(2)
         .flags(ADMIN | NOSCRIPT | LOADING | STALE)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .group(CommandGroup::Server)
-        .since("1.0.0")
-        .complexity("O(N) where N is the number of rules.")
         .summary("Sets the counts of `PREFIX STATS` to zero.")
         .reply(Schema::Ok)
         .finish(),
     help_row("1.0.0", CommandGroup::Server, 0),
 ];
+
+/// What the rows of all subcommands share.
+const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler)
+        .group(CommandGroup::Server)
+        .since("1.0.0")
+        .complexity("O(N) where N is the number of rules.")
+}
 
 fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let (scope, options) = parse(args)?;
@@ -166,29 +159,15 @@ fn write_rule(reply: &mut Reply, rule: &Rule) {
     let yes_or_no = |is_yes: bool| if is_yes { "yes" } else { "no" };
 
     reply.map(10);
-    reply.bulk_str("prefix");
-    reply.bulk(&rule.scope.prefix);
-    reply.bulk_str("db");
-    match rule.scope.db {
-        Some(db) => reply.integer(db as i64),
-        None => reply.null(),
-    }
-    reply.bulk_str("guard");
-    reply.bulk_str(yes_or_no(guard));
-    reply.bulk_str("refresh");
-    reply.bulk_str(yes_or_no(refresh));
-    for (name, number) in [
-        ("jitter", jitter_percent.into()),
-        ("ttl", ttl_seconds),
-        ("maxttl", max_ttl_seconds),
-    ] {
-        reply.bulk_str(name);
-        reply.integer(number.into());
-    }
-    reply.bulk_str("evict");
-    reply.bulk_str(yes_or_no(!is_pinned));
-    reply.bulk_str("compress");
-    reply.bulk_str(yes_or_no(!is_plain));
+    write_text(reply, "prefix", &rule.scope.prefix);
+    write_optional(reply, "db", rule.scope.db.map(|db| db as u64));
+    write_text(reply, "guard", yes_or_no(guard));
+    write_text(reply, "refresh", yes_or_no(refresh));
+    write_integer(reply, "jitter", jitter_percent.into());
+    write_integer(reply, "ttl", ttl_seconds.into());
+    write_integer(reply, "maxttl", max_ttl_seconds.into());
+    write_text(reply, "evict", yes_or_no(!is_pinned));
+    write_text(reply, "compress", yes_or_no(!is_plain));
     reply.bulk_str("source");
     reply.bulk_str(if rule.is_configured {
         "config"

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use crate::acl::check::key_reader;
 use crate::core::context::Cx;
+use crate::reply_parts::{write_optional, write_strings, write_text};
 use larder_cache_policy::prefix_rules::counts::{RuleCounts, cost_percentile_ms};
 use larder_cache_policy::prefix_rules::definition::RuleScope;
 use larder_cache_policy::prefix_rules::lookup::RuleSet;
@@ -246,22 +247,12 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
         ("load_p99_ms", cost_percentile_ms(&counts.costs, 99)),
     ];
 
-    let write_number = |reply: &mut Reply, name: &str, number: Option<u64>| {
-        reply.bulk_str(name);
-        match number {
-            Some(number) => reply.integer(number as i64),
-            None => reply.null(),
-        }
-    };
-
     reply.map(numbers.len() + 7);
-    reply.bulk_str("prefix");
-    reply.bulk(&row.scope.prefix);
-    write_number(reply, "db", row.scope.db.map(|db| db as u64));
-    reply.bulk_str("source");
-    reply.bulk_str(if row.is_rule { "rule" } else { "sample" });
+    write_text(reply, "prefix", &row.scope.prefix);
+    write_optional(reply, "db", row.scope.db.map(|db| db as u64));
+    write_text(reply, "source", if row.is_rule { "rule" } else { "sample" });
     for (name, number) in numbers {
-        write_number(reply, name, number);
+        write_optional(reply, name, number);
     }
 
     reply.bulk_str("compression_ratio");
@@ -270,10 +261,7 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
         plain_bytes => reply.bulk_str(&format!("{:.2}", plain_bytes as f64 / row.bytes as f64)),
     }
     reply.bulk_str("stopped_shapes");
-    reply.array(row.stopped_shapes.len());
-    for shape in &row.stopped_shapes {
-        reply.bulk(shape);
-    }
+    write_strings(reply, &row.stopped_shapes);
     reply.bulk_str("largest_keys");
     reply.map(row.largest.len());
     for (bytes, key) in &row.largest {

@@ -36,7 +36,6 @@ const TAGS_PER_PURGE_MAX: usize = 1000;
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("purge", SUBCOMMANDS)
     .group(CommandGroup::Generic)
     .since("1.0.0")
-    .complexity("Depends on the subcommand.")
     .summary("Removes many keys, in a cluster on all nodes.")
     .finish()];
 

@@ -40,7 +40,6 @@ use larder_resp::error::Error;
 pub const COMMANDS: &[Spec] = &[Spec::container("cluster", specs::SUBCOMMANDS)
     .group(CommandGroup::Cluster)
     .since("3.0.0")
-    .complexity("Depends on the subcommand.")
     .summary("Shows and manages the cluster, its slots and its members.")
     .finish()];
 

@@ -25,7 +25,6 @@ use larder_resp::reply_schema::Schema;
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("sentinel", SUBCOMMANDS)
     .group(CommandGroup::Cluster)
     .since("2.8.4")
-    .complexity("Depends on the subcommand.")
     .summary("Names a gateway as the master, on the Sentinel port only.")
     .finish()];
 

@@ -14,12 +14,12 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
-use std::io::IoSlice;
 
 use bytes::Bytes;
 
 use super::{await_lease, is_leased, my_id, require_lease};
 use crate::core::context::Cx;
+use crate::reply_parts::{write_integer, write_text};
 use larder_cluster_rules::id::NodeId;
 use larder_cluster_rules::routing::{CACHED_REPLY_KINDS, RoutingView};
 use larder_cluster_rules::slot_placement::NO_OWNER;
@@ -41,9 +41,6 @@ const _: () = assert!(DIGEST < EXTERNAL && NODES + EXTERNAL < CACHED_REPLY_KINDS
 
 /// Default of cluster-port, as an offset from the clients' port.
 const BUS_PORT_OFFSET: u16 = 10_000;
-
-/// Slices that one call reads from a reply.
-const SLICES_MAX: usize = 8;
 
 pub(super) fn slots(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     require_lease(cx)?;
@@ -181,17 +178,9 @@ fn cache_index(kind: usize, proto: Proto, network: ClientNetwork) -> usize {
 fn encode_reply(proto: Proto, write: impl FnOnce(&mut Reply)) -> Bytes {
     let mut reply = Reply::new(proto);
     write(&mut reply);
-    let mut bytes = Vec::with_capacity(reply.pending_bytes());
-    while !reply.is_empty() {
-        let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-        let filled = reply.slices(&mut slices);
-        let start = bytes.len();
-        for slice in &slices[..filled] {
-            bytes.extend_from_slice(slice);
-        }
-        reply.advance(bytes.len() - start);
-    }
-    Bytes::from(bytes)
+    let mut bytes = Vec::new();
+    reply.take_into(&mut bytes);
+    Bytes::from(bytes.into_boxed_slice())
 }
 
 /// Returns the slot ranges in ascending order, each with its owner and, if wanted, its replicas in
@@ -237,8 +226,7 @@ fn write_node(reply: &mut Reply, node: &Member, network: ClientNetwork) {
         None => reply.map(0),
         Some(name) => {
             reply.map(1);
-            reply.bulk_str("hostname");
-            reply.bulk_str(name);
+            write_text(reply, "hostname", name);
         }
     }
 }
@@ -268,21 +256,15 @@ fn write_shards(
         reply.map(7 + usize::from(hostname.is_some()));
         reply.bulk_str("id");
         reply.bulk_display(member.id);
-        reply.bulk_str("port");
-        reply.integer(port.into());
-        reply.bulk_str("ip");
-        reply.bulk_str(host);
-        reply.bulk_str("endpoint");
-        reply.bulk_str(host);
+        write_integer(reply, "port", port.into());
+        write_text(reply, "ip", host);
+        write_text(reply, "endpoint", host);
         if let Some(hostname) = hostname {
-            reply.bulk_str("hostname");
-            reply.bulk_str(hostname);
+            write_text(reply, "hostname", hostname);
         }
 
-        reply.bulk_str("role");
-        reply.bulk_str("master");
-        reply.bulk_str("replication-offset");
-        reply.integer(0);
+        write_text(reply, "role", "master");
+        write_integer(reply, "replication-offset", 0);
         reply.bulk_str("health");
         reply.bulk_str(
             if unreachable.contains(&member.id) || !member.is_present() {

@@ -7,6 +7,7 @@ use crate::core::spec::flags::{LOADING, PUBSUB, STALE};
 use crate::core::spec::handling::{GatewayRule, NodeMerge};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::elements::checked_pattern;
+use crate::reply_parts::write_strings;
 use larder_base::glob;
 use larder_hub::pubsub::SubscriptionKind;
 use larder_resp::args::Args;
@@ -17,7 +18,6 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::container("pubsub", SUBCOMMANDS)
     .group(CommandGroup::PubSub)
     .categories_exactly(0)
     .since("2.8.0")
-    .complexity("Depends on the subcommand.")
     .summary("Shows active channels and subscriptions.")
     .finish()];
 
@@ -86,10 +86,7 @@ fn list(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Result<(), E
     if let Some(pattern) = args.get(2).map(checked_pattern).transpose()? {
         names.retain(|name| glob::matches(pattern, name, false));
     }
-    cx.reply.array(names.len());
-    for name in &names {
-        cx.reply.bulk(name);
-    }
+    write_strings(cx.reply, &names);
     Ok(())
 }
 

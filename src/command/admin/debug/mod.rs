@@ -37,7 +37,6 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::container("debug", SUBCOMMANDS)
     .flags(FLAGS)
     .group(CommandGroup::Server)
     .since("1.0.0")
-    .complexity("Depends on the subcommand.")
     .summary("Runs commands for tests of the server and of clients.")
     .system()
     .finish()];
@@ -50,142 +49,109 @@ const MATCHED_MAX_BYTES: i64 = 64 << 20;
 const SCAN_BATCH: usize = 256;
 
 const SUBCOMMANDS: &[Spec] = &[
-    row(
-        "sleep",
-        sleep,
-        3,
-        "Blocks the worker thread of the connection for a number of seconds.",
-    )
-    .args(&[Arg::double("seconds")])
-    .reply(Schema::Ok)
-    .finish(),
-    row(
-        "advance-clock",
-        advance_clock,
-        3,
-        "Stops the clock by which keys expire, and moves it forward.",
-    )
-    .args(&[Arg::integer("milliseconds")])
-    .reply(Schema::Ok)
-    .finish(),
-    row(
-        "object",
-        object,
-        3,
-        "Shows the encoding and size of a value.",
-    )
-    .keys(&[KeySpec::at(2).flags(RO)])
-    .args(&[Arg::key("key", 0)])
-    .reply(Schema::Simple)
-    .finish(),
-    row(
-        "set-active-expire",
-        set_active_expire,
-        3,
-        "Enables or disables the active expiration of keys.",
-    )
-    .args(&[Arg::integer("on")])
-    .reply(Schema::Ok)
-    .finish(),
-    row(
-        "pause-cron",
-        pause_cron,
-        3,
-        "Pauses or resumes periodic background work.",
-    )
-    .args(&[Arg::integer("on")])
-    .reply(Schema::Ok)
-    .finish(),
-    row(
-        "stringmatch-len",
-        match_length,
-        4,
-        "Matches a pattern against a text of the given number of letters A.",
-    )
-    .args(&[Arg::integer("length"), Arg::pattern("pattern")])
-    .reply(Schema::Boolean)
-    .finish(),
-    row(
-        "populate",
-        populate,
-        -3,
-        "Creates a number of keys with short values. Existing keys stay unchanged.",
-    )
-    .args(&[
-        Arg::integer("count"),
-        Arg::block(
-            "names",
-            &[Arg::string("prefix"), Arg::integer("size").optional()],
-        )
-        .optional(),
-    ])
-    .reply(Schema::Ok)
-    .finish(),
-    row(
-        "digest",
-        digest,
-        2,
-        "Returns a digest of all keys and values, as 40 hexadecimal digits.",
-    )
-    .gateway(GatewayRule::Rejected)
-    .reply(Schema::Simple)
-    .finish(),
-    row(
-        "digest-value",
-        digest_value,
-        -3,
-        "Returns a digest of each value, as 40 hexadecimal digits.",
-    )
-    .keys(&[KeySpec::range(2, -1, 1).flags(RO)])
-    .args(&[Arg::key("key", 0).multiple()])
-    .reply(Schema::Array(&Schema::Simple))
-    .finish(),
-    row(
-        "reload",
-        reload::reload,
-        2,
-        "Encodes every value in the RDB format and decodes it again.",
-    )
-    .gateway(GatewayRule::Rejected)
-    .reply(Schema::Ok)
-    .finish(),
-    row("error", error, 3, "Returns the given error.")
+    row("sleep", sleep)
+        .arity(3)
+        .summary("Blocks the worker thread of the connection for a number of seconds.")
+        .args(&[Arg::double("seconds")])
+        .reply(Schema::Ok)
+        .finish(),
+    row("advance-clock", advance_clock)
+        .arity(3)
+        .summary("Stops the clock by which keys expire, and moves it forward.")
+        .args(&[Arg::integer("milliseconds")])
+        .reply(Schema::Ok)
+        .finish(),
+    row("object", object)
+        .arity(3)
+        .summary("Shows the encoding and size of a value.")
+        .keys(&[KeySpec::at(2).flags(RO)])
+        .args(&[Arg::key("key", 0)])
+        .reply(Schema::Simple)
+        .finish(),
+    row("set-active-expire", set_active_expire)
+        .arity(3)
+        .summary("Enables or disables the active expiration of keys.")
+        .args(&[Arg::integer("on")])
+        .reply(Schema::Ok)
+        .finish(),
+    row("pause-cron", pause_cron)
+        .arity(3)
+        .summary("Pauses or resumes periodic background work.")
+        .args(&[Arg::integer("on")])
+        .reply(Schema::Ok)
+        .finish(),
+    row("stringmatch-len", match_length)
+        .arity(4)
+        .summary("Matches a pattern against a text of the given number of letters A.")
+        .args(&[Arg::integer("length"), Arg::pattern("pattern")])
+        .reply(Schema::Boolean)
+        .finish(),
+    row("populate", populate)
+        .arity(-3)
+        .summary("Creates a number of keys with short values. Existing keys stay unchanged.")
+        .args(&[
+            Arg::integer("count"),
+            Arg::block(
+                "names",
+                &[Arg::string("prefix"), Arg::integer("size").optional()],
+            )
+            .optional(),
+        ])
+        .reply(Schema::Ok)
+        .finish(),
+    row("digest", digest)
+        .arity(2)
+        .summary("Returns a digest of all keys and values, as 40 hexadecimal digits.")
+        .gateway(GatewayRule::Rejected)
+        .reply(Schema::Simple)
+        .finish(),
+    row("digest-value", digest_value)
+        .arity(-3)
+        .summary("Returns a digest of each value, as 40 hexadecimal digits.")
+        .keys(&[KeySpec::range(2, -1, 1).flags(RO)])
+        .args(&[Arg::key("key", 0).multiple()])
+        .reply(Schema::Array(&Schema::Simple))
+        .finish(),
+    row("reload", reload::reload)
+        .arity(2)
+        .summary("Encodes every value in the RDB format and decodes it again.")
+        .gateway(GatewayRule::Rejected)
+        .reply(Schema::Ok)
+        .finish(),
+    row("error", error)
+        .arity(3)
+        .summary("Returns the given error.")
         .args(&[Arg::string("message")])
         .reply(Schema::Nothing)
         .finish(),
-    row("log", log, 3, "Writes a line to the server's log.")
+    row("log", log)
+        .arity(3)
+        .summary("Writes a line to the server's log.")
         .args(&[Arg::string("message")])
         .reply(Schema::Ok)
         .finish(),
-    row("protocol", protocol, 3, "Returns a sample of a reply type.")
+    row("protocol", protocol)
+        .arity(3)
+        .summary("Returns a sample of a reply type.")
         .args(&[Arg::string("type")])
         .reply(Schema::Any)
         .finish(),
-    row(
-        "set-disable-deny-scripts",
-        set_disable_deny_scripts,
-        3,
-        "Sets whether scripts may run commands that are otherwise forbidden to them.",
-    )
-    .args(&[Arg::integer("on")])
-    .reply(Schema::Ok)
-    .finish(),
+    row("set-disable-deny-scripts", set_disable_deny_scripts)
+        .arity(3)
+        .summary("Sets whether scripts may run commands that are otherwise forbidden to them.")
+        .args(&[Arg::integer("on")])
+        .reply(Schema::Ok)
+        .finish(),
     help_row("6.2.0", CommandGroup::Server, 0),
 ];
 
-const fn row(
-    name: &'static str,
-    handler: Handler,
-    arity: i32,
-    summary: &'static str,
-) -> SpecBuilder {
+/// What the rows of all subcommands share.
+const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
     Spec::new(name, handler)
-        .arity(arity)
         .flags(FLAGS)
         .group(CommandGroup::Server)
         .since("1.0.0")
         .complexity("Depends on the arguments.")
-        .summary(summary)
         .system()
 }
 
