@@ -10,11 +10,11 @@ use crate::core::spec::flags::{
 };
 use crate::core::spec::handling::ScriptSource;
 use crate::core::spec::key_spec::{ACCESS, KeySpec, RO, RW, UPDATE};
-use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::dispatch::{locks, run};
 use crate::scripting::caught_errors::CaughtErrors;
 use crate::scripting::host::{ScriptHost, ScriptPermissions};
-use crate::scripting::interpreter_cache::{CompiledScript, ScriptCache};
+use crate::scripting::interpreter_cache::ScriptCache;
 use crate::scripting::run_control::{self, ScriptRun};
 use larder_base::num::parse_i64;
 use larder_hub::Hub;
@@ -24,47 +24,31 @@ use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 use larder_resp::reply_schema::Schema;
 use larder_script::convert::lua_to_resp;
-use larder_script::engine::{Engine, ReturnValue, RunInput};
+use larder_script::engine::{CompiledCode, Engine, ReturnValue, RunInput};
 use larder_script::failure::Failure;
 use larder_script::functions::flags::ScriptFlags;
 
 pub(crate) const COMMANDS: &[Spec] = &[
-    row(
-        "eval",
-        eval,
-        "2.6.0",
-        "Executes a server-side Lua script.",
-        MAY_REPLICATE,
-        ScriptSource::Body,
-        WRITE_KEYS_NOTED,
-    ),
-    row(
-        "evalsha",
-        evalsha,
-        "2.6.0",
-        "Executes a server-side Lua script by SHA1 digest.",
-        MAY_REPLICATE,
-        ScriptSource::Digest,
-        WRITE_KEYS,
-    ),
-    row(
-        "eval_ro",
-        eval_ro,
-        "7.0.0",
-        "Executes a read-only server-side Lua script.",
-        READONLY,
-        ScriptSource::Body,
-        READ_KEYS_NOTED,
-    ),
-    row(
-        "evalsha_ro",
-        evalsha_ro,
-        "7.0.0",
-        "Executes a read-only server-side Lua script by SHA1 digest.",
-        READONLY,
-        ScriptSource::Digest,
-        READ_KEYS,
-    ),
+    row("eval", eval, MAY_REPLICATE, ScriptSource::Body)
+        .keys(WRITE_KEYS_NOTED)
+        .since("2.6.0")
+        .summary("Executes a server-side Lua script.")
+        .finish(),
+    row("evalsha", eval, MAY_REPLICATE, ScriptSource::Digest)
+        .keys(WRITE_KEYS)
+        .since("2.6.0")
+        .summary("Executes a server-side Lua script by SHA1 digest.")
+        .finish(),
+    row("eval_ro", eval, READONLY, ScriptSource::Body)
+        .keys(READ_KEYS_NOTED)
+        .since("7.0.0")
+        .summary("Executes a read-only server-side Lua script.")
+        .finish(),
+    row("evalsha_ro", eval, READONLY, ScriptSource::Digest)
+        .keys(READ_KEYS)
+        .since("7.0.0")
+        .summary("Executes a read-only server-side Lua script by SHA1 digest.")
+        .finish(),
 ];
 
 const WRITE_KEYS: &[KeySpec] = &[KeySpec::key_num(2, 0, 1, 1).flags(RW | ACCESS | UPDATE)];
@@ -78,35 +62,27 @@ pub(crate) const READ_KEYS_NOTED: &[KeySpec] = &[KeySpec::key_num(2, 0, 1, 1)
     .flags(RO | ACCESS)
     .notes("We cannot tell how the keys will be used so we assume the worst, RO and ACCESS")];
 
-const BODY_ARGS: &[Arg] = &[
-    Arg::string("script"),
-    Arg::integer("numkeys"),
-    Arg::key("key", 0).optional().multiple(),
-    Arg::string("arg").optional().multiple(),
-];
-const DIGEST_ARGS: &[Arg] = &[
-    Arg::string("sha1"),
-    Arg::integer("numkeys"),
-    Arg::key("key", 0).optional().multiple(),
-    Arg::string("arg").optional().multiple(),
-];
-const FUNCTION_ARGS: &[Arg] = &[
-    Arg::string("function"),
-    Arg::integer("numkeys"),
-    Arg::key("key", 0).optional().multiple(),
-    Arg::string("arg").optional().multiple(),
-];
+const BODY_ARGS: &[Arg] = &call_args("script");
+const DIGEST_ARGS: &[Arg] = &call_args("sha1");
+const FUNCTION_ARGS: &[Arg] = &call_args("function");
 
-/// The specs of EVAL, FCALL and their variants.
+/// The arguments of a command whose first one, `code`, says what to run.
+const fn call_args(code: &'static str) -> [Arg; 4] {
+    [
+        Arg::string(code),
+        Arg::integer("numkeys"),
+        Arg::key("key", 0).optional().multiple(),
+        Arg::string("arg").optional().multiple(),
+    ]
+}
+
+/// What the rows of EVAL, FCALL and their variants share.
 pub(crate) const fn row(
     name: &'static str,
     handler: Handler,
-    since: &'static str,
-    summary: &'static str,
     flags: Flags,
     source: ScriptSource,
-    keys: &'static [KeySpec],
-) -> Spec {
+) -> SpecBuilder {
     let (args, complexity) = match source {
         ScriptSource::Body => (BODY_ARGS, "Depends on the script that is executed."),
         ScriptSource::Digest => (DIGEST_ARGS, "Depends on the script that is executed."),
@@ -115,31 +91,11 @@ pub(crate) const fn row(
     Spec::new(name, handler)
         .arity(-3)
         .flags(flags | NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS)
-        .keys(keys)
         .group(CommandGroup::Scripting)
         .script(source)
-        .since(since)
         .complexity(complexity)
-        .summary(summary)
         .args(args)
         .reply(Schema::Any)
-        .finish()
-}
-
-fn eval(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    run(cx, args, false, false)
-}
-
-fn evalsha(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    run(cx, args, true, false)
-}
-
-fn eval_ro(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    run(cx, args, false, true)
-}
-
-fn evalsha_ro(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    run(cx, args, true, true)
 }
 
 /// Splits the arguments behind `numkeys` (at index `at`) into keys and arguments; `bad` is the
@@ -165,8 +121,8 @@ pub(crate) fn parse_keys_and_argv(
     Ok((rest.up_to(count), rest.from_index(count)))
 }
 
-fn run(cx: &mut Cx<'_>, args: Args<'_>, by_digest: bool, read_only: bool) -> Result<(), Error> {
-    let result = find_and_run(cx, args, by_digest, read_only);
+fn eval(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    let result = find_and_run(cx, args);
     if let Err(error) = &result {
         monitor_refused(cx, args, error);
     }
@@ -181,12 +137,8 @@ pub(crate) fn monitor_refused(cx: &mut Cx<'_>, args: Args<'_>, error: &Error) {
     }
 }
 
-fn find_and_run(
-    cx: &mut Cx<'_>,
-    args: Args<'_>,
-    by_digest: bool,
-    read_only: bool,
-) -> Result<(), Error> {
+fn find_and_run(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    let by_digest = cx.command.spec.script == Some(ScriptSource::Digest);
     if by_digest && args[1].len() != 40 {
         return Err(Error::NoScript);
     }
@@ -198,8 +150,18 @@ fn find_and_run(
             true => cache.by_digest(cx.hub, &args[1], limit_bytes, now),
             false => cache.by_body(cx.hub, &args[1], limit_bytes, now),
         }?;
-        let permissions = permissions(cx, script.flags, read_only, false)?;
-        run_compiled(cx, args, cache, &script, permissions, keys, argv)
+        let permissions = permissions(cx, script.flags, ScriptKind::Script)?;
+        let input = RunInput {
+            name: &script.name,
+            keys,
+            argv,
+        };
+
+        let mut reply = cache.reply.take();
+        let (engine, code) = cache.code(&script)?;
+        let result = run_on_engine(cx, engine, &code, input, args, permissions, &mut reply);
+        cache.reply = reply;
+        result
     })
 }
 
@@ -238,68 +200,42 @@ pub fn remember(hub: &Hub, worker: &mut WorkerState, body: &[u8]) {
     worker.script_cache = Some(cache);
 }
 
-fn run_compiled(
-    cx: &mut Cx<'_>,
-    args: Args<'_>,
-    cache: &mut ScriptCache,
-    script: &CompiledScript,
-    permissions: ScriptPermissions,
-    keys: Args<'_>,
-    argv: Args<'_>,
-) -> Result<(), Error> {
-    let reply = cache.reply.take().unwrap_or_default();
-    let (engine, code) = cache.code(script)?;
-    let script_run = ScriptRun::start(
-        cx,
-        ScriptKind::Script,
-        &script.name,
-        args,
-        permissions.read_only,
-    )?;
-    let input = RunInput {
-        name: &script.name,
-        keys,
-        argv,
-    };
-    let (reply, result) = run_on_engine(
-        cx,
-        engine,
-        script_run,
-        permissions,
-        reply,
-        |engine, host| engine.run(host, &code, input),
-    );
-    cache.reply = Some(reply);
-    result
-}
-
-/// Runs a script or function, writes its reply, and returns the buffer for its commands' replies.
-/// The error beside it is that of a script which must start again, and has no reply.
+/// Runs the script or function of the request `args`, and writes its reply. `buffer` keeps the
+/// buffer for its commands' replies between runs.
 ///
 /// Locked shards stay locked until the script ends. Changes that the script made to the session
 /// (SELECT) are undone.
-pub(crate) fn run_on_engine<'p>(
+///
+/// # Errors
+/// The script cannot start, or must start again. It has no reply.
+pub(crate) fn run_on_engine(
     cx: &mut Cx<'_>,
     engine: &mut Engine,
-    script_run: ScriptRun<'p>,
+    code: &CompiledCode,
+    input: RunInput<'_>,
+    args: Args<'_>,
     permissions: ScriptPermissions,
-    reply: Box<Reply>,
-    run: impl FnOnce(&mut Engine, &mut ScriptHost<'_, '_, 'p>) -> Result<ReturnValue, Failure>,
-) -> (Box<Reply>, Result<(), Error>) {
+    buffer: &mut Option<Box<Reply>>,
+) -> Result<(), Error> {
+    let reply = buffer.take().unwrap_or_default();
+    let kind = permissions.kind;
+    let script_run = ScriptRun::start(cx, kind, input.name, args, permissions.read_only)?;
+
     let db = cx.session.db;
     let slot = cx.slot;
     let kept_locks = cx.data.keeps_locks;
     cx.data.keeps_locks = true;
     let mut host = ScriptHost::new(cx, script_run, permissions, reply);
-    let outcome = run(engine, &mut host);
+    let outcome = engine.run(&mut host, code, input);
     let errors = std::mem::take(&mut host.errors);
     let (reply, stopped) = host.finish();
+    *buffer = Some(reply);
     cx.session.db = db;
     cx.session.lacks_database = false;
     cx.data.db = db;
     cx.data.keeps_locks = kept_locks;
     cx.slot = slot;
-    let result = match stopped {
+    match stopped {
         Some(run_control::ScriptStopReason::Wait(wait)) => Err(Error::wait(wait)),
         Some(run_control::ScriptStopReason::Offload) => Err(Error::Offload),
         Some(run_control::ScriptStopReason::Killed) | None => {
@@ -307,8 +243,7 @@ pub(crate) fn run_on_engine<'p>(
             write_outcome(cx, outcome, errors);
             Ok(())
         }
-    };
-    (reply, result)
+    }
 }
 
 /// Counts scripts that were killed or ran out of memory.
@@ -351,9 +286,9 @@ fn write_outcome(cx: &mut Cx<'_>, outcome: Result<ReturnValue, Failure>, mut err
 pub(crate) fn permissions(
     cx: &mut Cx<'_>,
     flags: ScriptFlags,
-    read_only: bool,
-    is_function: bool,
+    kind: ScriptKind,
 ) -> Result<ScriptPermissions, Error> {
+    let read_only = cx.command.spec.has(READONLY);
     let out_of_memory = is_out_of_memory(cx)?;
     let is_compat = flags.has(ScriptFlags::EVAL_COMPAT);
     let no_writes = flags.has(ScriptFlags::NO_WRITES);
@@ -382,7 +317,7 @@ pub(crate) fn permissions(
         allow_oom,
         out_of_memory,
         allow_cross_slot: is_compat || flags.has(ScriptFlags::ALLOW_CROSS_SLOT_KEYS),
-        is_function,
+        kind,
     })
 }
 

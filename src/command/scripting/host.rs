@@ -16,7 +16,7 @@ use crate::core::context::Cx;
 use crate::core::key_positions;
 use crate::core::registry::{self, Command};
 use crate::core::session::Closing;
-use crate::core::spec::flags::{DENYOOM, MAY_REPLICATE, NOSCRIPT, READONLY, WRITE};
+use crate::core::spec::flags::{DENYOOM, MAY_REPLICATE, NOSCRIPT, WRITE};
 use crate::dispatch::acks::{self, PlannedCommand};
 use crate::dispatch::restrictions;
 use crate::dispatch::route;
@@ -27,6 +27,7 @@ use larder_base::slot::Slot;
 use larder_base::wait::Wait;
 use larder_cluster_rules::routing::SlotLocation;
 use larder_hub::cluster::counters::increment;
+use larder_hub::scripting::running::ScriptKind;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
@@ -50,7 +51,7 @@ const KILLED: &str = "ERR Script killed by user with SCRIPT KILL.";
 const FUNCTION_KILLED: &str = "ERR Script killed by user with FUNCTION KILL.";
 
 /// The permissions of one run.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct ScriptPermissions {
     /// Refuse commands that write.
     pub read_only: bool,
@@ -60,8 +61,8 @@ pub(crate) struct ScriptPermissions {
     pub out_of_memory: bool,
     /// Keys may belong to several slots, as long as this node serves all of them.
     pub allow_cross_slot: bool,
-    /// The run is of a function, not a script.
-    pub is_function: bool,
+    /// Whether a script or a function runs.
+    pub kind: ScriptKind,
 }
 
 /// The host of one run.
@@ -295,8 +296,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
             }
         }
 
-        let uses_data = spec.has(READONLY) || spec.has(WRITE) || spec.has_keys();
-        if !self.cx.worker.is_cluster_member || !uses_data {
+        if !self.cx.worker.is_cluster_member || !restrictions::uses_data(spec) {
             return Ok(());
         }
         self.cx.worker.touched_data = true;
@@ -421,10 +421,9 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
 
     fn abort(&mut self, stop: run_control::ScriptStopReason) -> ScriptAbort {
         self.stopped.get_or_insert(stop);
-        let error = if self.permissions.is_function {
-            FUNCTION_KILLED
-        } else {
-            KILLED
+        let error = match self.permissions.kind {
+            ScriptKind::Function => FUNCTION_KILLED,
+            ScriptKind::Script => KILLED,
         };
         ScriptAbort {
             error: error.into(),

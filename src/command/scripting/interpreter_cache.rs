@@ -65,16 +65,15 @@ impl ScriptCache {
             self.clear(hub);
             self.version = generation;
         }
-        if self.engine.is_none() {
-            let version = hub.config.load().redis_version;
-            let engine = Engine::new(LuaEnvironment::Scripts, limit_bytes, |_, api| {
-                add_version(api, version)
-            })
-            .map_err(failure_to_error)?;
-            self.engine = Some(engine);
-        }
-        let Some(engine) = &mut self.engine else {
-            return Err(Error::OutOfMemory);
+        let engine = match &mut self.engine {
+            Some(engine) => engine,
+            absent @ None => {
+                let version = hub.config.load().redis_version;
+                let engine = Engine::new(LuaEnvironment::Scripts, limit_bytes, |_, api| {
+                    add_version(api, version)
+                });
+                absent.insert(engine.map_err(failure_to_error)?)
+            }
         };
         engine.set_limit(limit_bytes);
         Ok(engine)

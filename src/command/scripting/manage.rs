@@ -19,7 +19,6 @@ use larder_resp::reply_schema::Schema;
 pub const COMMANDS: &[Spec] = &[Spec::container("script", SUBCOMMANDS)
     .group(CommandGroup::Scripting)
     .since("2.6.0")
-    .complexity("Depends on the subcommand.")
     .summary("A container for Lua scripts management commands.")
     .finish()];
 

@@ -57,17 +57,14 @@ pub(crate) fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn policy(word: &[u8]) -> Result<RestorePolicy, Error> {
-    let known = [
-        ("flush", RestorePolicy::Flush),
-        ("append", RestorePolicy::Append),
-        ("replace", RestorePolicy::Replace),
-    ];
-    let found = known
-        .into_iter()
-        .find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
-    found.map(|(_, policy)| policy).ok_or(Error::Fixed(
-        "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
-    ))
+    match word.to_ascii_lowercase().as_slice() {
+        b"flush" => Ok(RestorePolicy::Flush),
+        b"append" => Ok(RestorePolicy::Append),
+        b"replace" => Ok(RestorePolicy::Replace),
+        _ => Err(Error::Fixed(
+            "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
+        )),
+    }
 }
 
 fn refusal_error(error: InvalidFunctionDump) -> Error {

@@ -2,6 +2,7 @@
 
 use crate::core::context::Cx;
 use crate::data::elements::checked_pattern;
+use crate::reply_parts::{write_integer, write_strings, write_text};
 use larder_base::clock::millis;
 use larder_base::glob;
 use larder_hub::scripting::functions::{Function, Library};
@@ -48,25 +49,21 @@ pub(crate) fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn write_library(reply: &mut Reply, library: &Library, with_source: bool) {
     reply.map(if with_source { 4 } else { 3 });
-    reply.bulk(b"library_name");
-    reply.bulk(library.name.as_bytes());
-    reply.bulk(b"engine");
-    reply.bulk(ENGINE);
+    write_text(reply, "library_name", &library.name);
+    write_text(reply, "engine", ENGINE);
     reply.bulk(b"functions");
     reply.array(library.functions.len());
     for function in &library.functions {
         write_function(reply, function);
     }
     if with_source {
-        reply.bulk(b"library_code");
-        reply.bulk(&library.source);
+        write_text(reply, "library_code", &library.source);
     }
 }
 
 fn write_function(reply: &mut Reply, function: &Function) {
     reply.map(3);
-    reply.bulk(b"name");
-    reply.bulk(function.name.as_bytes());
+    write_text(reply, "name", &function.name);
     reply.bulk(b"description");
     match &function.description {
         Some(description) => reply.bulk(description),
@@ -89,24 +86,17 @@ pub(crate) fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         Some(run) => {
             let took = cx.worker.clock.mono_time().since(run.started_at);
             cx.reply.map(3);
-            cx.reply.bulk(b"name");
-            cx.reply.bulk(run.name.as_bytes());
+            write_text(cx.reply, "name", &run.name);
             cx.reply.bulk(b"command");
-            cx.reply.array(run.command.len());
-            for word in &run.command {
-                cx.reply.bulk(word);
-            }
-            cx.reply.bulk(b"duration_ms");
-            cx.reply.integer(millis(took) as i64);
+            write_strings(cx.reply, &run.command);
+            write_integer(cx.reply, "duration_ms", millis(took) as i64);
         }
     }
     cx.reply.bulk(b"engines");
     cx.reply.map(1);
     cx.reply.bulk(ENGINE);
     cx.reply.map(2);
-    cx.reply.bulk(b"libraries_count");
-    cx.reply.integer(libraries.len() as i64);
-    cx.reply.bulk(b"functions_count");
-    cx.reply.integer(libraries.functions() as i64);
+    write_integer(cx.reply, "libraries_count", libraries.len() as i64);
+    write_integer(cx.reply, "functions_count", libraries.functions() as i64);
     Ok(())
 }

@@ -185,13 +185,12 @@ impl FunctionCache {
         cx: &mut Cx<'_>,
     ) -> Result<&mut FunctionInterpreter, Error> {
         let limit_bytes = cx.hub.heap_limit_bytes(cx.worker.config());
-        if self.interpreter.is_none() {
-            let version = cx.worker.config().redis_version;
-            self.interpreter =
-                Some(FunctionInterpreter::new(limit_bytes, version).map_err(failure_to_error)?);
-        }
-        let Some(interpreter) = &mut self.interpreter else {
-            return Err(Error::OutOfMemory);
+        let interpreter = match &mut self.interpreter {
+            Some(interpreter) => interpreter,
+            absent @ None => {
+                let new = FunctionInterpreter::new(limit_bytes, cx.worker.config().redis_version);
+                absent.insert(new.map_err(failure_to_error)?)
+            }
         };
         interpreter.engine().set_limit(limit_bytes);
         Ok(interpreter)
@@ -208,18 +207,11 @@ impl FunctionCache {
 
         let functions = registered
             .into_iter()
-            .map(
-                |RegisteredFunction {
-                     name,
-                     description,
-                     flags,
-                     ..
-                 }| Function {
-                    name,
-                    description,
-                    flags,
-                },
-            )
+            .map(|function| Function {
+                name: function.name,
+                description: function.description,
+                flags: function.flags,
+            })
             .collect();
 
         Ok(Library {

@@ -22,7 +22,6 @@ pub const COMMANDS: &[Spec] = &[Spec::container("function", SUBCOMMANDS)
     .group(CommandGroup::Scripting)
     .categories_exactly(0)
     .since("7.0.0")
-    .complexity("Depends on the subcommand.")
     .summary("A container for function commands.")
     .finish()];
 
@@ -33,7 +32,6 @@ const ALL_SHARDS_TIPS: &[&str] = &["request_policy:all_shards", "response_policy
 const SUBCOMMANDS: &[Spec] = &[
     row("load", load, -3, WRITE | DENYOOM)
         .tips(ALL_SHARDS_TIPS)
-        .gateway(GatewayRule::ThisNode)
         .complexity("O(N) where N is the length of the library's source code.")
         .summary("Creates a library and returns its name.")
         .args(&[Arg::flag("replace", "REPLACE").optional(), Arg::string("function-code")])
@@ -41,7 +39,6 @@ const SUBCOMMANDS: &[Spec] = &[
         .finish(),
     row("delete", delete, 3, WRITE)
         .tips(ALL_SHARDS_TIPS)
-        .gateway(GatewayRule::ThisNode)
         .complexity("O(N) where N is the number of functions.")
         .summary("Deletes a library and its functions.")
         .args(&[Arg::string("library-name")])
@@ -49,7 +46,6 @@ const SUBCOMMANDS: &[Spec] = &[
         .finish(),
     row("flush", flush, -2, WRITE)
         .tips(ALL_SHARDS_TIPS)
-        .gateway(GatewayRule::ThisNode)
         .complexity("O(N) where N is the number of functions.")
         .summary("Deletes all libraries and functions.")
         .args(&[Arg::one_of("async", &[Arg::flag("async", "ASYNC"), Arg::flag("sync", "SYNC")]).optional()])
@@ -64,7 +60,6 @@ const SUBCOMMANDS: &[Spec] = &[
         .finish(),
     row("list", inspect::list, -2, 0)
         .tips(&["nondeterministic_output_order"])
-        .gateway(GatewayRule::ThisNode)
         .follows_database()
         .complexity("O(N) where N is the number of functions.")
         .summary("Returns information about all libraries.")
@@ -76,20 +71,17 @@ const SUBCOMMANDS: &[Spec] = &[
         .finish(),
     row("stats", inspect::stats, 2, ALLOW_BUSY)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .gateway(GatewayRule::ThisNode)
         .complexity("O(1).")
         .summary("Returns information about the running function and the number of libraries and functions.")
         .reply(Schema::Map(&Schema::Bulk, &Schema::Any))
         .finish(),
     row("dump", dump::dump, 2, 0)
-        .gateway(GatewayRule::ThisNode)
         .complexity("O(N) where N is the total length of the libraries' source code.")
         .summary("Dumps all libraries into a serialized binary payload.")
         .reply(Schema::Bulk)
         .finish(),
     row("restore", dump::restore, -3, WRITE | DENYOOM)
         .tips(ALL_SHARDS_TIPS)
-        .gateway(GatewayRule::ThisNode)
         .complexity("O(N) where N is the total length of the libraries' source code.")
         .summary("Restores all libraries from a payload.")
         .args(&[
@@ -113,6 +105,7 @@ const fn row(name: &'static str, handler: Handler, arity: i32, flags: Flags) -> 
     Spec::new(name, handler)
         .arity(arity)
         .flags(flags | NOSCRIPT)
+        .gateway(GatewayRule::ThisNode)
         .group(CommandGroup::Scripting)
         .since("7.0.0")
 }
