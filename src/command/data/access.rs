@@ -35,15 +35,18 @@ pub(super) fn edit_error(error: EditError) -> Error {
 }
 
 impl Cx<'_> {
-    /// Deletes a key if it exists, counts the change and records `del`. Stops its fills in any
-    /// case.
-    pub(crate) fn delete_key(&mut self, key: &Key<'_>) {
+    /// Deletes a key, counts the change and records `del`. Returns whether the key existed. Stops
+    /// its fills in any case.
+    #[inline]
+    pub(crate) fn delete_key(&mut self, key: &Key<'_>) -> bool {
         self.record_deletion(key);
-        if let Some(found) = self.data.find_for_update(key) {
+        let found = self.data.find_for_update(key);
+        if let Some(found) = found {
             self.data.db(key).remove(key.hashed, found);
             self.data.dirty += 1;
             self.data.notify(EventClass::Generic, "del", key.bytes);
         }
+        found.is_some()
     }
 
     /// Stores the result of a command, replacing any other value of the key. Deletes the key if the
@@ -127,10 +130,8 @@ impl Data<'_> {
         if found.is_none() && create == CreateMissing::No {
             return Ok(None);
         }
-        Ok(Some(
-            db.edit_value(key, found, now_ms, edit)
-                .map_err(edit_error)?,
-        ))
+        let edited = db.edit_value(key, found, now_ms, edit);
+        edited.map(Some).map_err(edit_error)
     }
 
     /// Returns a key's value for reading. Counts as a hit or miss, and as an access.
@@ -185,6 +186,21 @@ impl Data<'_> {
             .and_then(T::of_ref)
             .map(Some)
             .ok_or(Error::WrongType)
+    }
+
+    /// Records the event of an edit, and `del` if the key was deleted with its last element.
+    #[inline]
+    pub(super) fn notify_edit(
+        &mut self,
+        class: EventClass,
+        event: &'static str,
+        key: &Key<'_>,
+        key_outcome: KeyOutcome,
+    ) {
+        self.notify(class, event, key.bytes);
+        if key_outcome == KeyOutcome::Removed {
+            self.notify(EventClass::Generic, "del", key.bytes);
+        }
     }
 
     /// Records a keyspace event in the database of the session.

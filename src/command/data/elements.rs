@@ -1,19 +1,24 @@
 //! Helpers for all collection types: elements in replies, cursors and options of HSCAN, SSCAN and
-//! ZSCAN, and random elements.
+//! ZSCAN, ranges, pops and random elements.
 //!
 //! A cursor is a position in the order of the elements' hashes, and these differ between processes.
 //! So it also has a tag of its process. After a migration, failover or restart the tag is another
 //! one, and the scan starts over.
 
+use std::ops::Range;
+
 use crate::core::context::Cx;
 use crate::core::options::Options;
+use crate::core::wait::blocked::TimeoutReply;
+use crate::data::parse::{OUT_OF_SYMMETRIC_RANGE, parse_at_least, parse_choice, until_nul};
+use crate::dispatch::block_client::{WaitRequest, block_client};
 use crate::dispatch::route::{self, AdmitError};
 use larder_base::glob;
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::output::OutputMark;
-use larder_resp::reply::Reply;
+use larder_resp::reply::{Proto, Reply};
 use larder_store::value::ValueType;
 use larder_store::value::hash_table::{CURSOR_BITS, element_hash};
 use larder_store::value::listpack::Element;
@@ -59,7 +64,7 @@ pub(crate) fn write_element_or_null(reply: &mut Reply, element: Option<Element<'
 /// # Errors
 /// The text is not a number of 64 bits, or a negative one.
 pub fn parse_scan_cursor(text: &[u8]) -> Result<u64, Error> {
-    let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
+    let text = until_nul(text);
     let spaces = text
         .iter()
         .take_while(|byte| matches!(byte, b' ' | b'\t'..=b'\r'))
@@ -187,24 +192,77 @@ pub(crate) fn write_scan(reply: &mut Reply, step: impl FnOnce(&mut Reply) -> (u6
     reply.append(elements);
 }
 
-/// Parses the options of LMPOP, ZMPOP and their blocking forms, and returns the number of elements
-/// to pop.
+/// Resolves a range of indexes in a list or sorted set of `len` elements.
 ///
-/// # Errors
-/// An option other than one COUNT, or a count below 1.
+/// Both ends are included. Negative ones count from the end.
 #[inline]
-pub(crate) fn parse_pop_count(words: Args<'_>) -> Result<usize, Error> {
-    let mut count = None;
-    let mut options = Options::new(words);
-    while let Some(name) = options.next_name() {
-        if count.is_some() || name.as_bytes() != b"count" {
-            return Err(Error::Syntax);
+pub(super) fn resolve_range(start: i64, stop: i64, len: usize) -> Range<usize> {
+    let len = len as i64;
+    let from_start = |index: i64| {
+        if index < 0 {
+            index.saturating_add(len)
+        } else {
+            index
         }
-        let number = parse_i64(options.value()?).filter(|number| *number > 0);
-        let number = number.ok_or(Error::Fixed("ERR count should be greater than 0"))?;
-        count = Some(usize::try_from(number).unwrap_or(usize::MAX));
+    };
+    let start = from_start(start).max(0);
+    let stop = from_start(stop).min(len - 1);
+    if start > stop {
+        0..0
+    } else {
+        start as usize..stop as usize + 1
     }
-    Ok(count.unwrap_or(1))
+}
+
+/// The arguments of LMPOP, ZMPOP and their blocking forms.
+pub(super) struct MultiPop<'a, End> {
+    pub keys: Args<'a>,
+    pub end: End,
+    /// Maximum number of elements to pop.
+    pub count: usize,
+}
+
+impl<'a, End: Copy> MultiPop<'a, End> {
+    /// Parses `numkeys key … end [COUNT count]`, where `ends` has the choices for the end.
+    ///
+    /// # Errors
+    /// A number below 1, an unknown end, or an option other than one COUNT.
+    #[inline]
+    pub(super) fn parse(words: Args<'a>, ends: &[(&str, End)]) -> Result<Self, Error> {
+        let mut words = Options::new(words);
+        let key_count = parse_at_least(words.value()?, 1, Error::NumkeysNotPositive)?;
+        let keys = words.values(key_count)?;
+        let end = parse_choice(words.value()?, ends).ok_or(Error::Syntax)?;
+        let mut count = None;
+        while let Some(name) = words.next_name() {
+            if count.is_some() || name.as_bytes() != b"count" {
+                return Err(Error::Syntax);
+            }
+            let invalid = Error::Fixed("ERR count should be greater than 0");
+            count = Some(parse_at_least(words.value()?, 1, invalid)?);
+        }
+        let count = count.unwrap_or(1);
+        Ok(Self { keys, end, count })
+    }
+}
+
+/// Blocks the client of a pop until one of the keys has elements. A timeout replies with a null
+/// array.
+pub(super) fn block(cx: &mut Cx<'_>, keys: &[&[u8]], timeout_ms: Option<u64>) -> Result<(), Error> {
+    let request = WaitRequest {
+        keys,
+        timeout_ms,
+        on_timeout: TimeoutReply::NullArray,
+        args: None,
+    };
+    block_client(cx, request)
+}
+
+/// Writes the header of an array of `count` elements, each of which may be a pair with its value or
+/// score. RESP2 has no pairs, so the array is twice as long there.
+pub(super) fn write_header(reply: &mut Reply, count: usize, has_pairs: bool) {
+    let is_flat = has_pairs && reply.proto() == Proto::Resp2;
+    reply.array(if is_flat { count * 2 } else { count });
 }
 
 /// How many random elements a request wants, and whether they may repeat.
@@ -224,27 +282,29 @@ impl RandomCount {
     /// The text is not an integer, or is one that cannot be negated.
     pub(crate) fn parse(text: &[u8]) -> Result<Self, Error> {
         match parse_i64(text).ok_or(Error::NotAnInteger)? {
-            i64::MIN => Err(Error::err(format_args!(
-                "value is out of range, value must between {} and {}",
-                -i64::MAX,
-                i64::MAX
-            ))),
+            i64::MIN => Err(OUT_OF_SYMMETRIC_RANGE),
             count if count < 0 => Ok(Self::Repeated(count.unsigned_abs() as usize)),
             count => Ok(Self::Distinct(count as usize)),
         }
     }
 
-    /// Checks the count for a reply that has two parts for each element.
+    /// Parses `count [option]` after the key of HRANDFIELD or ZRANDMEMBER. Also returns whether the
+    /// request has the option, which asks for pairs.
     ///
     /// # Errors
-    /// Twice the count exceeds the maximum length of a reply.
-    pub(crate) fn validate_for_pairs(self) -> Result<Self, Error> {
-        let (Self::Distinct(count) | Self::Repeated(count)) = self;
-        if count > i64::MAX as usize / 2 {
-            Err(Error::OutOfRange)
-        } else {
-            Ok(self)
+    /// As for [`Self::parse`], another option, or more pairs than a reply can have.
+    pub(crate) fn parse_with_option(args: Args<'_>, option: &[u8]) -> Result<(Self, bool), Error> {
+        let count = Self::parse(&args[2])?;
+        let has_pairs = match args.get(3) {
+            None => false,
+            Some(word) if args.len() == 4 && word.eq_ignore_ascii_case(option) => true,
+            Some(_) => return Err(Error::Syntax),
+        };
+        let (Self::Distinct(number) | Self::Repeated(number)) = count;
+        if has_pairs && number > i64::MAX as usize / 2 {
+            return Err(Error::OutOfRange);
         }
+        Ok((count, has_pairs))
     }
 }
 

@@ -10,6 +10,7 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeySpec, RO, RW, UPDATE};
 use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::data::parse::{parse_choice, until_nul};
 use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -184,15 +185,12 @@ impl ExpiryUnit {
     /// Returns the unit of an option, or `None` for any other word.
     pub(super) fn of_option(word: &[u8]) -> Option<Self> {
         let units = [
-            (&b"ex"[..], Self::Seconds),
-            (b"px", Self::Milliseconds),
-            (b"exat", Self::AtSeconds),
-            (b"pxat", Self::AtMilliseconds),
+            ("ex", Self::Seconds),
+            ("px", Self::Milliseconds),
+            ("exat", Self::AtSeconds),
+            ("pxat", Self::AtMilliseconds),
         ];
-        units
-            .iter()
-            .find(|(name, _)| word.eq_ignore_ascii_case(name))
-            .map(|(_, unit)| *unit)
+        parse_choice(word, &units)
     }
 
     /// Converts a number of this unit to a Unix timestamp in ms, or returns `None` if that
@@ -220,11 +218,7 @@ pub(super) struct ExpireCondition {
 /// Formats an unknown option as Redis does: a NUL byte ends it, and trailing line breaks are
 /// removed.
 fn printable_option(option: &[u8]) -> String {
-    let end = option
-        .iter()
-        .position(|byte| *byte == 0)
-        .unwrap_or(option.len());
-    String::from_utf8_lossy(&option[..end])
+    String::from_utf8_lossy(until_nul(option))
         .trim_end_matches(['\r', '\n'])
         .to_owned()
 }

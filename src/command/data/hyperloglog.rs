@@ -12,6 +12,7 @@ use crate::core::spec::handling::GatewayRule;
 use crate::core::spec::key_spec::{ACCESS, INSERT, KeySpec, RO, RW};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
+use crate::data::bitmap::write_at;
 use crate::data::string::{find_string, get_string, string_bytes};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -85,10 +86,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
 
 const NOT_HYPERLOGLOG: Error =
     Error::Fixed("WRONGTYPE Key is not a valid HyperLogLog string value.");
-const CORRUPTED: Error = Error::Fixed("INVALIDOBJ Corrupted HLL object detected");
 
 fn corrupted(_: CorruptHll) -> Error {
-    CORRUPTED
+    Error::Fixed("INVALIDOBJ Corrupted HLL object detected")
 }
 
 /// Returns the encoding of a key's HyperLogLog, or an error if the string is not one.
@@ -174,16 +174,7 @@ fn add_copied(
 
 fn pfcount(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let count = if args.len() > 2 {
-        let mut registers = Box::new([0; REGISTERS]);
-        for bytes in args.from_index(1).iter() {
-            let key = cx.data.key(bytes);
-            let Some(found) = get_string(cx, &key)? else {
-                continue;
-            };
-            encoding(cx, &key, found)?;
-            hll::merge(&mut registers, &string_bytes(cx.data.db(&key), Some(found)))
-                .map_err(corrupted)?;
-        }
+        let (registers, _) = merge_all(cx, args.from_index(1))?;
         hll::count_registers(&registers)
     } else {
         let key = cx.data.key(&args[1]);
@@ -215,21 +206,19 @@ fn count_one(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> Result<u64, Error>
         if !db.replace_if_compressible(key, found, &edited, now_ms) {
             return Ok(count);
         }
-    } else if !db.write_range(key, found, at, &bytes, now_ms) {
-        let edited = db.edit_string(key, Some(found), now_ms, |string| {
-            string.write_at(at, &bytes)
-        });
-        edited.map_err(|_| Error::OutOfMemory)?;
+    } else {
+        write_at(cx, key, Some(found), at, &bytes)?;
     }
 
     cx.data.dirty += 1;
     Ok(count)
 }
 
-fn pfmerge(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+/// Merges the HyperLogLogs of the keys. Returns the registers, and whether any of them is dense.
+fn merge_all(cx: &mut Cx<'_>, keys: Args<'_>) -> Result<(Box<[u8; REGISTERS]>, bool), Error> {
     let mut registers = Box::new([0; REGISTERS]);
     let mut dense = false;
-    for bytes in args.from_index(1).iter() {
+    for bytes in keys.iter() {
         let key = cx.data.key(bytes);
         let Some(found) = get_string(cx, &key)? else {
             continue;
@@ -238,6 +227,11 @@ fn pfmerge(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         hll::merge(&mut registers, &string_bytes(cx.data.db(&key), Some(found)))
             .map_err(corrupted)?;
     }
+    Ok((registers, dense))
+}
+
+fn pfmerge(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    let (registers, dense) = merge_all(cx, args.from_index(1))?;
 
     let sparse_max = cx.thresholds().hll_sparse_max_bytes;
     let key = cx.data.key(&args[1]);

@@ -174,15 +174,9 @@ fn del(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut removed = 0;
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);
-        cx.record_deletion(&key);
-        if let Some(found) = cx.data.find_for_update(&key) {
-            cx.data.db(&key).remove(key.hashed, found);
-            cx.data.notify(EventClass::Generic, "del", bytes);
-            removed += 1;
-        }
+        removed += i64::from(cx.delete_key(&key));
     }
-    cx.data.dirty += removed;
-    cx.reply.integer(removed as i64);
+    cx.reply.integer(removed);
     Ok(())
 }
 

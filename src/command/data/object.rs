@@ -134,10 +134,9 @@ fn encoding(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn freq(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let is_lfu = cx.worker.config().maxmemory_policy.is_lfu();
-    let read = |db: &Db, found: Found| Ok(i64::from(db.frequency(found)));
     reply_number(cx, args, |db, found| {
         if is_lfu {
-            read(db, found)
+            Ok(i64::from(db.frequency(found)))
         } else {
             Err(Error::NotLfu)
         }
@@ -147,12 +146,11 @@ fn freq(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn idletime(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let now_ms = cx.now_ms;
     let is_lfu = cx.worker.config().maxmemory_policy.is_lfu();
-    let read = |db: &Db, found: Found| Ok(db.idle_seconds(found, now_ms) as i64);
     reply_number(cx, args, |db, found| {
         if is_lfu {
             Err(Error::IsLfu)
         } else {
-            read(db, found)
+            Ok(db.idle_seconds(found, now_ms) as i64)
         }
     })
 }

@@ -122,15 +122,11 @@ fn bitcount(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             start: parse_i64(&args[2]).ok_or(Error::NotAnInteger)?,
             ..BitRange::WHOLE
         },
-        4 | 5 => {
-            let start = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
-            let end = parse_i64(&args[3]).ok_or(Error::NotAnInteger)?;
-            BitRange {
-                start,
-                end,
-                unit: RangeUnit::parse(args.get(4))?,
-            }
-        }
+        4 | 5 => BitRange {
+            start: parse_i64(&args[2]).ok_or(Error::NotAnInteger)?,
+            end: parse_i64(&args[3]).ok_or(Error::NotAnInteger)?,
+            unit: RangeUnit::parse(args.get(4))?,
+        },
         _ => return Err(Error::Syntax),
     };
     let key = cx.data.key(&args[1]);
@@ -202,16 +198,12 @@ fn count_bits(bytes: &[u8], from: u64, to: u64) -> u64 {
 }
 
 fn count_ones(bytes: &[u8]) -> u64 {
-    let mut words = bytes.chunks_exact(8);
-    let mut sum = 0;
-    for word in words.by_ref() {
-        sum += u64::from(u64::from_ne_bytes(word.try_into().unwrap_or_default()).count_ones());
-    }
-    sum + words
-        .remainder()
+    let (words, rest) = bytes.as_chunks();
+    let in_words = words
         .iter()
-        .map(|byte| u64::from(byte.count_ones()))
-        .sum::<u64>()
+        .map(|word| u64::from_ne_bytes(*word).count_ones());
+    let in_rest = rest.iter().map(|byte| byte.count_ones());
+    in_words.chain(in_rest).map(u64::from).sum()
 }
 
 /// Finds the first bit with this value in `from..to`, which must end within `bytes`.

@@ -6,12 +6,14 @@
 use smallvec::SmallVec;
 
 use crate::core::context::Cx;
+use crate::core::options::Options;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeyFlags, RO, RW, UPDATE, VARIABLE_FLAGS};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::bitmap::{bit_offset, find_for_growth, write_at};
+use crate::data::parse::{parse_choice, parse_integer};
 use crate::data::string::{find_string, get_string, string_bytes, string_length};
 use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
@@ -148,17 +150,12 @@ enum OverflowPolicy {
 
 impl OverflowPolicy {
     fn parse(word: &[u8]) -> Result<Self, Error> {
-        let names: [(&[u8], Self); 3] = [
-            (b"wrap", Self::Wrap),
-            (b"sat", Self::Saturate),
-            (b"fail", Self::Fail),
+        let names = [
+            ("wrap", Self::Wrap),
+            ("sat", Self::Saturate),
+            ("fail", Self::Fail),
         ];
-        let found = names
-            .iter()
-            .find(|(name, _)| word.eq_ignore_ascii_case(name));
-        found
-            .map(|(_, overflow)| *overflow)
-            .ok_or(Error::Fixed("ERR Invalid OVERFLOW type specified"))
+        parse_choice(word, &names).ok_or(Error::Fixed("ERR Invalid OVERFLOW type specified"))
     }
 }
 
@@ -280,31 +277,23 @@ type FieldOperations = SmallVec<[FieldOperation; OPERATIONS_INLINE]>;
 fn parse_operations(cx: &mut Cx<'_>, words: Args<'_>) -> Result<FieldOperations, Error> {
     let mut operations = FieldOperations::new();
     let mut overflow = OverflowPolicy::Wrap;
-    let mut words = words.iter();
-    while let Some(word) = words.next() {
-        let is =
-            |name: &[u8], needed: usize| word.eq_ignore_ascii_case(name) && words.len() >= needed;
-        let gets = is(b"get", 2);
-        let sets = is(b"set", 3);
-        let adds = is(b"incrby", 3);
-        if is(b"overflow", 1) {
-            overflow = OverflowPolicy::parse(words.next().unwrap_or_default())?;
-            continue;
-        }
-        if !gets && !sets && !adds {
-            return Err(Error::Syntax);
-        }
-        let encoding = IntegerType::parse(words.next().unwrap_or_default())?;
-        let offset = bit_offset(cx, words.next().unwrap_or_default(), Some(encoding.bits))?;
-        let action = if gets {
-            FieldAction::Get
-        } else {
-            let value = parse_i64(words.next().unwrap_or_default()).ok_or(Error::NotAnInteger)?;
-            if sets {
-                FieldAction::Set(value)
-            } else {
-                FieldAction::Increment(value)
+    let mut words = Options::new(words);
+    while let Some(name) = words.next_name() {
+        let values = match name.as_bytes() {
+            b"overflow" => {
+                overflow = OverflowPolicy::parse(words.value()?)?;
+                continue;
             }
+            b"get" => words.values(2)?,
+            b"set" | b"incrby" => words.values(3)?,
+            _ => return Err(Error::Syntax),
+        };
+        let encoding = IntegerType::parse(&values[0])?;
+        let offset = bit_offset(cx, &values[1], Some(encoding.bits))?;
+        let action = match name.as_bytes() {
+            b"get" => FieldAction::Get,
+            b"set" => FieldAction::Set(parse_integer(&values[2])?),
+            _ => FieldAction::Increment(parse_integer(&values[2])?),
         };
         operations.push(FieldOperation {
             action,
@@ -342,11 +331,7 @@ fn bitfield(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         None => read_all(cx, &key, &operations),
         Some(length) => {
             let mark = cx.reply.mark();
-            let result = run_all(cx, &key, &operations, length);
-            if result.is_err() {
-                cx.reply.truncate_to(mark);
-            }
-            result
+            run_all(cx, &key, &operations, length).inspect_err(|_| cx.reply.truncate_to(mark))
         }
     }
 }

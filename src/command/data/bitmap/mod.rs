@@ -48,7 +48,7 @@ fn find_for_growth(cx: &mut Cx<'_>, key: &Key<'_>, length: usize) -> Result<Opti
 }
 
 /// Writes bytes into the key's string. Zero bytes fill a gap before them.
-fn write_at(
+pub(super) fn write_at(
     cx: &mut Cx<'_>,
     key: &Key<'_>,
     found: Option<Found>,

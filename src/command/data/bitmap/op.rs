@@ -9,6 +9,7 @@ use crate::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::elements::check_repeats;
 use crate::data::growth;
+use crate::data::parse::parse_choice;
 use crate::data::string::{get_string, string_bytes};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -56,16 +57,13 @@ enum BitOperation {
 
 impl BitOperation {
     fn parse(word: &[u8]) -> Option<Self> {
-        let names: [(&[u8], Self); 4] = [
-            (b"and", Self::And),
-            (b"or", Self::Or),
-            (b"xor", Self::Xor),
-            (b"not", Self::Not),
+        let names = [
+            ("and", Self::And),
+            ("or", Self::Or),
+            ("xor", Self::Xor),
+            ("not", Self::Not),
         ];
-        names
-            .iter()
-            .find(|(name, _)| word.eq_ignore_ascii_case(name))
-            .map(|(_, operation)| *operation)
+        parse_choice(word, &names)
     }
 
     /// Combines the result so far with one more source. Zeros extend the shorter of both.

@@ -74,10 +74,6 @@ fn geoadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         ));
     }
     let outcome = add_members(cx, &args[1], members.into_iter(), options)?;
-    cx.reply.integer(if counts_changes {
-        outcome.added + outcome.updated
-    } else {
-        outcome.added
-    });
+    cx.reply.integer(outcome.count(counts_changes));
     Ok(())
 }

@@ -9,6 +9,7 @@
 
 use crate::core::spec::arg::Arg;
 use crate::data::geo::geohash::GeoPoint;
+use crate::data::parse::parse_choice;
 use crate::data::zset::parse_number;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
@@ -31,20 +32,10 @@ const UNITS: &[Arg] = &[
 /// # Errors
 /// The unit is unknown.
 fn parse_unit(text: &[u8]) -> Result<f64, Error> {
-    let is = |name: &[u8]| text.eq_ignore_ascii_case(name);
-    if is(b"m") {
-        Ok(1.0)
-    } else if is(b"km") {
-        Ok(1000.0)
-    } else if is(b"ft") {
-        Ok(0.3048)
-    } else if is(b"mi") {
-        Ok(1609.34)
-    } else {
-        Err(Error::Fixed(
-            "ERR unsupported unit provided. please use M, KM, FT, MI",
-        ))
-    }
+    let units = [("m", 1.0), ("km", 1000.0), ("ft", 0.3048), ("mi", 1609.34)];
+    parse_choice(text, &units).ok_or(Error::Fixed(
+        "ERR unsupported unit provided. please use M, KM, FT, MI",
+    ))
 }
 
 /// Parses the coordinates of a point.
@@ -60,12 +51,9 @@ fn parse_point(longitude: &[u8], latitude: &[u8]) -> Result<GeoPoint, Error> {
     if geohash::is_valid(point) {
         return Ok(point);
     }
-    let GeoPoint {
-        longitude,
-        latitude,
-    } = point;
     Err(Error::err(format_args!(
-        "invalid longitude,latitude pair {longitude:.6},{latitude:.6}"
+        "invalid longitude,latitude pair {:.6},{:.6}",
+        point.longitude, point.latitude
     )))
 }
 

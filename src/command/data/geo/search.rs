@@ -7,6 +7,7 @@
 use std::cmp::Ordering;
 
 use crate::core::context::Cx;
+use crate::core::options::Options;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, OW, RO, UPDATE};
@@ -17,8 +18,7 @@ use crate::data::geo::geohash::{self, GeoPoint};
 use crate::data::geo::{
     UNIT, hash_of, parse_point, parse_unit, point_of, write_length, write_point,
 };
-use crate::data::zset::{parse_number, store_members};
-use larder_base::num::parse_i64;
+use crate::data::zset::{parse_number, store_members, to_small_bytes};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
@@ -274,14 +274,23 @@ struct SearchArea {
     unit_metres: f64,
 }
 
+/// The option that has given the center of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CenterOption {
+    FromMember,
+    FromLonLat,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum DistanceOrder {
+    #[default]
     None,
     Ascending,
     Descending,
 }
 
 /// The parsed arguments of a search.
+#[derive(Default)]
 struct GeoSearch<'a> {
     /// `None` if the center is a member and the index does not exist.
     center: Option<GeoPoint>,
@@ -295,9 +304,7 @@ struct GeoSearch<'a> {
     any: bool,
     store: Option<&'a [u8]>,
     stores_distance: bool,
-    has_center: bool,
-    /// The center was given with FROMLONLAT.
-    center_is_coordinates: bool,
+    center_option: Option<CenterOption>,
 }
 
 /// Parses a length, or returns `error`.
@@ -348,22 +355,8 @@ impl<'a> GeoSearch<'a> {
         args: Args<'a>,
         kind: GeoCommand,
         set: Option<SortedSetRef<'_>>,
-        name: &[u8],
     ) -> Result<Self, Error> {
-        let mut request = Self {
-            center: None,
-            area: None,
-            with_distance: false,
-            with_hash: false,
-            with_coordinates: false,
-            order: DistanceOrder::None,
-            count: 0,
-            any: false,
-            store: None,
-            stores_distance: false,
-            has_center: false,
-            center_is_coordinates: false,
-        };
+        let mut request = Self::default();
 
         let options = match kind {
             GeoCommand::Radius { .. } => {
@@ -387,7 +380,7 @@ impl<'a> GeoSearch<'a> {
         };
 
         request.parse_options(args.from_index(options), kind, set)?;
-        request.check(kind, name)?;
+        request.check(kind, &args[0])?;
         Ok(request)
     }
 
@@ -397,93 +390,67 @@ impl<'a> GeoSearch<'a> {
         kind: GeoCommand,
         set: Option<SortedSetRef<'_>>,
     ) -> Result<(), Error> {
-        let mut at = 0;
-        while let Some(word) = words.get(at) {
-            let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
-            let remaining = words.len() - at - 1;
-            at += 1;
-
-            if is(b"withdist") {
-                self.with_distance = true;
-            } else if is(b"withhash") {
-                self.with_hash = true;
-            } else if is(b"withcoord") {
-                self.with_coordinates = true;
-            } else if is(b"any") {
-                self.any = true;
-            } else if is(b"asc") {
-                self.order = DistanceOrder::Ascending;
-            } else if is(b"desc") {
-                self.order = DistanceOrder::Descending;
-            } else if is(b"count") && remaining >= 1 {
-                let count = parse_i64(&words[at]).ok_or(Error::NotAnInteger)?;
-                self.count = usize::try_from(count)
-                    .ok()
-                    .filter(|count| *count > 0)
-                    .ok_or(Error::Fixed("ERR COUNT must be > 0"))?;
-                at += 1;
-            } else if kind.may_store() && remaining >= 1 && (is(b"store") || is(b"storedist")) {
-                self.store = words.get(at);
-                self.stores_distance = is(b"storedist");
-                at += 1;
-            } else if kind == GeoCommand::SearchStore && is(b"storedist") {
-                self.stores_distance = true;
-            } else if kind.is_search() {
-                at += self.parse_area_option(word, words.from_index(at), set)?;
-            } else {
-                return Err(Error::Syntax);
+        let mut words = Options::new(words);
+        while let Some(name) = words.next_name() {
+            match name.as_bytes() {
+                b"withdist" => self.with_distance = true,
+                b"withhash" => self.with_hash = true,
+                b"withcoord" => self.with_coordinates = true,
+                b"any" => self.any = true,
+                b"asc" => self.order = DistanceOrder::Ascending,
+                b"desc" => self.order = DistanceOrder::Descending,
+                b"count" => {
+                    self.count = usize::try_from(words.integer()?)
+                        .ok()
+                        .filter(|count| *count > 0)
+                        .ok_or(Error::Fixed("ERR COUNT must be > 0"))?;
+                }
+                name @ (b"store" | b"storedist") if kind.may_store() => {
+                    self.store = Some(words.value()?);
+                    self.stores_distance = name == b"storedist";
+                }
+                b"storedist" if kind == GeoCommand::SearchStore => self.stores_distance = true,
+                name if kind.is_search() => self.parse_area_option(name, &mut words, set)?,
+                _ => return Err(Error::Syntax),
             }
         }
         Ok(())
     }
 
-    /// Parses an option for the center or the area. Returns how many arguments after `word` belong
-    /// to it.
+    /// Parses an option for the center or the area, with its values.
     fn parse_area_option(
         &mut self,
-        word: &[u8],
-        remaining: Args<'a>,
+        name: &[u8],
+        words: &mut Options<'a>,
         set: Option<SortedSetRef<'_>>,
-    ) -> Result<usize, Error> {
-        let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
+    ) -> Result<(), Error> {
         // A request has one kind of center and one kind of area. Of repeated options, the last one
         // counts.
-        let from_place = self.has_center && self.center_is_coordinates;
-        if is(b"frommember") && !remaining.is_empty() && !from_place {
-            if let Some(set) = set {
-                self.center = Some(member_point(set, &remaining[0])?);
+        match name {
+            b"frommember" if self.center_option != Some(CenterOption::FromLonLat) => {
+                let member = words.value()?;
+                self.center = set.map(|set| member_point(set, member)).transpose()?;
+                self.center_option = Some(CenterOption::FromMember);
             }
-            self.has_center = true;
-            self.center_is_coordinates = false;
-            Ok(1)
-        } else if is(b"fromlonlat") && remaining.len() >= 2 && (!self.has_center || from_place) {
-            self.center = Some(parse_point(&remaining[0], &remaining[1])?);
-            self.has_center = true;
-            self.center_is_coordinates = true;
-            Ok(2)
-        } else if is(b"byradius") && remaining.len() >= 2 && !self.is_box() {
-            self.area = Some(parse_circle(&remaining[0], &remaining[1])?);
-            Ok(2)
-        } else if is(b"bybox") && remaining.len() >= 3 && (self.area.is_none() || self.is_box()) {
-            self.area = Some(parse_rectangle(
-                &remaining[0],
-                &remaining[1],
-                &remaining[2],
-            )?);
-            Ok(3)
-        } else {
-            Err(Error::Syntax)
+            b"fromlonlat" if self.center_option != Some(CenterOption::FromMember) => {
+                self.center = Some(parse_point(words.value()?, words.value()?)?);
+                self.center_option = Some(CenterOption::FromLonLat);
+            }
+            b"byradius" if !self.is_box() => {
+                self.area = Some(parse_circle(words.value()?, words.value()?)?);
+            }
+            b"bybox" if self.area.is_none() || self.is_box() => {
+                let values = words.values(3)?;
+                self.area = Some(parse_rectangle(&values[0], &values[1], &values[2])?);
+            }
+            _ => return Err(Error::Syntax),
         }
+        Ok(())
     }
 
     fn is_box(&self) -> bool {
-        matches!(
-            self.area,
-            Some(SearchArea {
-                region: geohash::GeoRegion::Box { .. },
-                ..
-            })
-        )
+        self.area
+            .is_some_and(|area| matches!(area.region, geohash::GeoRegion::Box { .. }))
     }
 
     fn check(&self, kind: GeoCommand, name: &[u8]) -> Result<(), Error> {
@@ -499,7 +466,7 @@ impl<'a> GeoSearch<'a> {
             )));
         }
 
-        if kind.is_search() && !self.has_center {
+        if kind.is_search() && self.center_option.is_none() {
             return Err(Error::err(format_args!(
                 "exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}"
             )));
@@ -637,16 +604,14 @@ fn georadiusbymember_ro(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn run(cx: &mut Cx<'_>, args: Args<'_>, kind: GeoCommand) -> Result<(), Error> {
-    let source = args
-        .get(if kind == GeoCommand::SearchStore {
-            2
-        } else {
-            1
-        })
-        .unwrap_or_default();
-    let key = cx.data.key(source);
+    let source_at = if kind == GeoCommand::SearchStore {
+        2
+    } else {
+        1
+    };
+    let key = cx.data.key(&args[source_at]);
     let set = cx.data.get_value::<SortedSet>(&key)?;
-    let request = GeoSearch::parse(args, kind, set, &args[0])?;
+    let request = GeoSearch::parse(args, kind, set)?;
 
     let found = request.find(set);
     let Some(to) = request.store else {
@@ -661,26 +626,19 @@ fn run(cx: &mut Cx<'_>, args: Args<'_>, kind: GeoCommand) -> Result<(), Error> {
         } else {
             one.score
         };
-        (
-            one.member.with_bytes(|bytes| SmallBytes::from(bytes)),
-            score,
-        )
+        (to_small_bytes(one.member), score)
     };
     let members: Vec<(SmallBytes, f64)> = found.iter().map(member).collect();
 
     // Redis counts every member as a change, and `store_members` counts only one.
     let further = members.len().saturating_sub(1) as u64;
     let to = cx.data.key(to);
-    store_members(
-        cx,
-        &to,
-        members,
-        if kind.is_search() {
-            "geosearchstore"
-        } else {
-            "georadiusstore"
-        },
-    )?;
+    let event = if kind.is_search() {
+        "geosearchstore"
+    } else {
+        "georadiusstore"
+    };
+    store_members(cx, &to, members, event)?;
     cx.data.dirty += further;
     Ok(())
 }

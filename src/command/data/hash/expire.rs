@@ -17,9 +17,9 @@ use crate::data::access::CreateMissing;
 use crate::data::expire::{ExpireCondition, ExpiryUnit, FIELD_CONDITION};
 use crate::data::hash::options::{FieldList, FieldOptions, unknown_option};
 use crate::data::hash::{
-    CHANGED_KEY, FIELDS, KEY_AND_FIELDS, edit_hash, notify_edit, parse_expires_at_ms, parse_fields,
-    require_hash,
+    CHANGED_KEY, FIELDS, KEY_AND_FIELDS, edit_hash, parse_expires_at_ms, parse_fields, require_hash,
 };
+use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
@@ -157,12 +157,9 @@ fn set_fields_expiry(
     let deleted = count(FIELD_DELETED);
     if updated + deleted > 0 {
         cx.data.dirty += updated + deleted;
-        notify_edit(
-            cx,
-            if deleted > 0 { "hdel" } else { "hexpire" },
-            key_outcome,
-            &key,
-        );
+        let event = if deleted > 0 { "hdel" } else { "hexpire" };
+        cx.data
+            .notify_edit(EventClass::Hash, event, &key, key_outcome);
     }
     write_results(cx, &results);
     Ok(())
@@ -236,7 +233,8 @@ fn hpersist(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     };
     if results.contains(&EXPIRY_CHANGED) {
         cx.data.dirty += 1;
-        notify_edit(cx, "hpersist", key_outcome, &key);
+        cx.data
+            .notify_edit(EventClass::Hash, "hpersist", &key, key_outcome);
     }
     write_results(cx, &results);
     Ok(())

@@ -11,7 +11,7 @@ use crate::data::expire::{ExpiryUnit, GETEX_EXPIRATION};
 use crate::data::hash::options::{FieldList, FieldOptions, unknown_option};
 use crate::data::hash::write::take_fields;
 use crate::data::hash::{
-    FIELDS, edit_hash, edit_replying, notify_edit, parse_expires_at_ms, require_hash, write_nulls,
+    FIELDS, edit_hash, edit_replying, parse_expires_at_ms, require_hash, write_nulls,
 };
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -291,7 +291,8 @@ fn hsetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         } else {
             key_outcome
         };
-        notify_edit(cx, "hdel", key_outcome, &key);
+        cx.data
+            .notify_edit(EventClass::Hash, "hdel", &key, key_outcome);
     } else if matches!(request.expiry, Some(ExpiryUpdate::At(_))) {
         cx.data.notify(EventClass::Hash, "hexpire", key.bytes);
     }

@@ -18,7 +18,6 @@ use crate::data::access::{CreateMissing, KEY, edit_error};
 use crate::data::expire::ExpiryUnit;
 use crate::data::growth;
 use larder_base::num::parse_i64;
-use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
@@ -175,14 +174,6 @@ fn edit_replying<R>(
     edit_entry(cx, key, Some(found), edit)
         .map(Some)
         .inspect_err(|_| cx.reply.truncate_to(mark))
-}
-
-/// Records the event of a change, and `del` if the key was deleted with its last field.
-fn notify_edit(cx: &mut Cx<'_>, event: &'static str, key_outcome: KeyOutcome, key: &Key<'_>) {
-    cx.data.notify(EventClass::Hash, event, key.bytes);
-    if key_outcome == KeyOutcome::Removed {
-        cx.data.notify(EventClass::Generic, "del", key.bytes);
-    }
 }
 
 /// Writes a null for each field.

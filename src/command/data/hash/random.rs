@@ -5,7 +5,8 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::elements::{
-    RandomCount, ScanOptions, scan_position, write_element, write_repeated, write_scan,
+    RandomCount, ScanOptions, scan_position, write_element, write_element_or_null, write_header,
+    write_repeated, write_scan,
 };
 use crate::data::hash::READ_KEY;
 use larder_resp::args::Args;
@@ -75,34 +76,16 @@ fn hrandfield(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         .as_ref()
         .map(PlainHash::fields)
         .and_then(|hash| hash.random(&mut cx.worker.rng, now_ms));
-    match field {
-        Some((field, _)) => write_element(cx.reply, field),
-        None => cx.reply.null(),
-    }
+    write_element_or_null(cx.reply, field.map(|(field, _)| field));
     Ok(())
 }
 
 fn random_fields(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let mut count = RandomCount::parse(&args[2])?;
-    let with_values = match args.get(3) {
-        None => false,
-        Some(word) if args.len() == 4 && word.eq_ignore_ascii_case(b"withvalues") => true,
-        _ => return Err(Error::Syntax),
-    };
-    if with_values {
-        count = count.validate_for_pairs()?;
-    }
+    let (count, with_values) = RandomCount::parse_with_option(args, b"withvalues")?;
 
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
     let nested = with_values && cx.reply.proto() == Proto::Resp3;
-    let replies = |fields: usize| {
-        if with_values && !nested {
-            fields * 2
-        } else {
-            fields
-        }
-    };
     let write = |reply: &mut Reply, field: Element<'_>, value: Element<'_>| {
         if nested {
             reply.array(2);
@@ -123,14 +106,14 @@ fn random_fields(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     match (hash, count) {
         (None, _) => cx.reply.array(0),
         (Some(hash), RandomCount::Distinct(count)) => {
-            cx.reply.array(replies(count.min(hash.len(now_ms))));
+            write_header(cx.reply, count.min(hash.len(now_ms)), with_values);
             hash.sample(count, rng, now_ms, |field, value| {
                 write(cx.reply, field, value)
             });
         }
         (Some(hash), RandomCount::Repeated(count)) => {
             let start = cx.reply.mark();
-            cx.reply.array(replies(count));
+            write_header(cx.reply, count, with_values);
             write_repeated(cx.reply, start, count, |reply| {
                 if let Some((field, value)) = hash.random(rng, now_ms) {
                     write(reply, field, value);

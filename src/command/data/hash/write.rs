@@ -8,8 +8,7 @@ use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
 use crate::data::elements::write_element_or_null;
 use crate::data::hash::{
-    CHANGED_KEY, KEY_AND_FIELDS, edit_hash, edit_replying, notify_edit, parse_fields, require_hash,
-    write_nulls,
+    CHANGED_KEY, KEY_AND_FIELDS, edit_hash, edit_replying, parse_fields, require_hash, write_nulls,
 };
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -165,7 +164,8 @@ fn hdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
     if removed_total > 0 {
         cx.data.dirty += removed_total;
-        notify_edit(cx, "hdel", key_outcome, &key);
+        cx.data
+            .notify_edit(EventClass::Hash, "hdel", &key, key_outcome);
     }
     cx.reply.integer(visible as i64);
     Ok(())
@@ -207,7 +207,8 @@ pub(super) fn take_fields(cx: &mut Cx<'_>, key: &Key<'_>, fields: Args<'_>) -> R
         Some((0, _)) => {}
         Some((removed_total, key_outcome)) => {
             cx.data.dirty += removed_total;
-            notify_edit(cx, "hdel", key_outcome, key);
+            cx.data
+                .notify_edit(EventClass::Hash, "hdel", key, key_outcome);
         }
     }
     Ok(())

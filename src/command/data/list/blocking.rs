@@ -7,11 +7,11 @@ use crate::core::spec::flags::{BLOCKING, DENYOOM, WRITE};
 use crate::core::spec::handling::{PopRule, TimeoutArg};
 use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
 use crate::core::spec::{CommandGroup, Handler, Spec};
-use crate::core::wait::blocked::TimeoutReply;
+use crate::data::elements::{MultiPop, block};
 use crate::data::list::lmove::{KEYS as SHIFT_KEYS, move_element};
-use crate::data::list::pop::{KEY_AND_ELEMENTS, LmpopRequest};
-use crate::data::list::{ENDS, parse_end, pop_elements};
-use crate::dispatch::block_client::{self, WaitRequest};
+use crate::data::list::pop::{KEY_AND_ELEMENTS, pop_first_available};
+use crate::data::list::{END_NAMES, ENDS, parse_end, pop_elements};
+use crate::dispatch::block_client;
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -142,12 +142,12 @@ fn pop_or_block(cx: &mut Cx<'_>, args: Args<'_>, end: ListEnd) -> Result<(), Err
 }
 
 fn blmpop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let request = LmpopRequest::parse(args, 2)?;
+    let request = MultiPop::parse(args.from_index(2), END_NAMES)?;
     let timeout_ms = block_client::parse_timeout(&args[1])?;
-    if request.pop_first_available(cx)? {
+    if pop_first_available(cx, &request)? {
         return Ok(());
     }
-    let names: KeyNames<'_> = request.keys().collect();
+    let names: KeyNames<'_> = request.keys.iter().collect();
     block(cx, &names, timeout_ms)
 }
 
@@ -179,16 +179,4 @@ fn move_or_block(
     }
     // The client waits for the source only. As in Redis, a timeout replies with a null array.
     block(cx, &[&args[1]], timeout_ms)
-}
-
-fn block(cx: &mut Cx<'_>, keys: &[&[u8]], timeout_ms: Option<u64>) -> Result<(), Error> {
-    block_client::block_client(
-        cx,
-        WaitRequest {
-            keys,
-            timeout_ms,
-            on_timeout: TimeoutReply::NullArray,
-            args: None,
-        },
-    )
 }

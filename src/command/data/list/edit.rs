@@ -6,8 +6,8 @@ use crate::core::spec::flags::{DENYOOM, WRITE};
 use crate::core::spec::key_spec::{DELETE, INSERT, RW, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
-use crate::data::list::read::out_of_symmetric_range;
-use crate::data::list::{notify_removed, parse_index, resolve_range};
+use crate::data::elements::resolve_range;
+use crate::data::parse::{OUT_OF_SYMMETRIC_RANGE, parse_choice, parse_integer};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -71,7 +71,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
 fn lset(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let set = cx.edit::<List, _>(&key, CreateMissing::No, |list, thresholds| {
-        let outcome = match parse_index(&args[2]) {
+        let outcome = match parse_integer(&args[2]) {
             Ok(index) if list.set(index, &args[3], thresholds) => Ok(()),
             Ok(_) => Err(Error::IndexOutOfRange),
             Err(error) => Err(error),
@@ -87,13 +87,8 @@ fn lset(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn linsert(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let side = if args[2].eq_ignore_ascii_case(b"after") {
-        ListEnd::Right
-    } else if args[2].eq_ignore_ascii_case(b"before") {
-        ListEnd::Left
-    } else {
-        return Err(Error::Syntax);
-    };
+    let sides = [("after", ListEnd::Right), ("before", ListEnd::Left)];
+    let side = parse_choice(&args[2], &sides).ok_or(Error::Syntax)?;
     let key = cx.data.key(&args[1]);
     let inserted = cx.edit::<List, _>(&key, CreateMissing::No, |list, thresholds| {
         if list.insert(&args[3], side, &args[4], thresholds) {
@@ -112,9 +107,9 @@ fn linsert(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn lrem(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let count = parse_index(&args[2])?;
+    let count = parse_integer(&args[2])?;
     if count == i64::MIN {
-        return Err(out_of_symmetric_range());
+        return Err(OUT_OF_SYMMETRIC_RANGE);
     }
     let from = if count < 0 {
         ListEnd::Right
@@ -134,8 +129,8 @@ fn lrem(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let removed = match removed {
         Some((removed, key_outcome)) if removed > 0 => {
             cx.data.dirty += removed as u64;
-            cx.data.notify(EventClass::List, "lrem", key.bytes);
-            notify_removed(cx, &key, key_outcome);
+            cx.data
+                .notify_edit(EventClass::List, "lrem", &key, key_outcome);
             removed
         }
         _ => 0,
@@ -145,20 +140,20 @@ fn lrem(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn ltrim(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let start = parse_index(&args[2])?;
-    let stop = parse_index(&args[3])?;
+    let start = parse_integer(&args[2])?;
+    let stop = parse_integer(&args[3])?;
     let key = cx.data.key(&args[1]);
     let trimmed = cx.edit::<List, _>(&key, CreateMissing::No, |list, thresholds| {
         let length = list.as_ref().len();
-        let (first, count) = resolve_range(start, stop, length);
-        list.trim(first, count, thresholds);
+        let kept = resolve_range(start, stop, length);
+        list.trim(kept.start, kept.len(), thresholds);
         // WATCH treats LTRIM as a change even if no element was removed.
-        EditOutcome::changed(length - count)
+        EditOutcome::changed(length - kept.len())
     })?;
     if let Some((removed, key_outcome)) = trimmed {
         cx.data.dirty += removed as u64;
-        cx.data.notify(EventClass::List, "ltrim", key.bytes);
-        notify_removed(cx, &key, key_outcome);
+        cx.data
+            .notify_edit(EventClass::List, "ltrim", &key, key_outcome);
     }
     cx.reply.ok();
     Ok(())

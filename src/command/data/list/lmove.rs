@@ -88,16 +88,22 @@ pub(super) fn move_element(
     let Some(element) = copy_end_element(cx, &source, from)? else {
         return Ok(false);
     };
-    let key_outcome = if source.bytes == destination.bytes {
-        rotate(cx, &source, &element, from, to)?
-    } else {
+    let is_same_list = source.bytes == destination.bytes;
+    if !is_same_list {
         // The element is added before it is removed, so that a failure cannot lose it.
         cx.edit::<List, _>(&destination, CreateMissing::Yes, |list, thresholds| {
             list.push(to, std::iter::once(element.as_slice()), thresholds);
             EditOutcome::changed(())
         })?;
-        pop_one(cx, &source, from)?
-    };
+    }
+    let popped = cx.edit::<List, _>(&source, CreateMissing::No, |list, thresholds| {
+        list.pop(from, 1, thresholds);
+        if is_same_list {
+            list.push(to, std::iter::once(element.as_slice()), thresholds);
+        }
+        EditOutcome::changed(())
+    })?;
+    let key_outcome = popped.map_or(KeyOutcome::Untouched, |((), key_outcome)| key_outcome);
     cx.data
         .notify(EventClass::List, push_event(to), destination.bytes);
     notify_popped(cx, &source, from, 1, key_outcome);
@@ -122,27 +128,4 @@ fn copy_end_element(
         ListEnd::Right => list.iter().next_back(),
     };
     Ok(element.map(|element| element.with_bytes(ElementBuf::from_slice)))
-}
-
-fn rotate(
-    cx: &mut Cx<'_>,
-    key: &Key<'_>,
-    element: &[u8],
-    from: ListEnd,
-    to: ListEnd,
-) -> Result<KeyOutcome, Error> {
-    let rotated = cx.edit::<List, _>(key, CreateMissing::No, |list, thresholds| {
-        list.pop(from, 1, thresholds);
-        list.push(to, std::iter::once(element), thresholds);
-        EditOutcome::changed(())
-    })?;
-    Ok(rotated.map_or(KeyOutcome::Untouched, |((), key_outcome)| key_outcome))
-}
-
-fn pop_one(cx: &mut Cx<'_>, key: &Key<'_>, end: ListEnd) -> Result<KeyOutcome, Error> {
-    let popped = cx.edit::<List, _>(key, CreateMissing::No, |list, thresholds| {
-        list.pop(end, 1, thresholds);
-        EditOutcome::changed(())
-    })?;
-    Ok(popped.map_or(KeyOutcome::Untouched, |((), key_outcome)| key_outcome))
 }

@@ -14,7 +14,7 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::data::access::CreateMissing;
 use crate::data::elements::write_element;
-use larder_base::num::parse_i64;
+use crate::data::parse::parse_choice;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
@@ -31,19 +31,15 @@ pub(crate) mod read;
 
 /// The ends of a list, as arguments.
 const ENDS: &[Arg] = &[Arg::flag("left", "LEFT"), Arg::flag("right", "RIGHT")];
+/// The same, for parsing.
+const END_NAMES: &[(&str, ListEnd)] = &[("left", ListEnd::Left), ("right", ListEnd::Right)];
 
 /// Parses LEFT or RIGHT.
 ///
 /// # Errors
 /// `ERR syntax error` for any other word.
 fn parse_end(text: &[u8]) -> Result<ListEnd, Error> {
-    if text.eq_ignore_ascii_case(b"left") {
-        Ok(ListEnd::Left)
-    } else if text.eq_ignore_ascii_case(b"right") {
-        Ok(ListEnd::Right)
-    } else {
-        Err(Error::Syntax)
-    }
+    parse_choice(text, END_NAMES).ok_or(Error::Syntax)
 }
 
 /// Returns the keyspace event of a pop.
@@ -78,35 +74,6 @@ fn write_from(reply: &mut Reply, list: ListRef<'_>, end: ListEnd, count: usize) 
     }
 }
 
-/// Parses the index of an element.
-///
-/// # Errors
-/// `ERR value is not an integer or out of range`
-fn parse_index(text: &[u8]) -> Result<i64, Error> {
-    parse_i64(text).ok_or(Error::NotAnInteger)
-}
-
-/// Resolves a range in a list of `len` elements to its first index and length.
-///
-/// Both ends are included. Negative ones count from the tail.
-fn resolve_range(start: i64, stop: i64, len: usize) -> (usize, usize) {
-    let len = len as i64;
-    let from_head = |index: i64| {
-        if index < 0 {
-            index.saturating_add(len)
-        } else {
-            index
-        }
-    };
-    let start = from_head(start).max(0);
-    let stop = from_head(stop).min(len - 1);
-    if start > stop {
-        (0, 0)
-    } else {
-        (start as usize, (stop - start + 1) as usize)
-    }
-}
-
 /// Records a pop, and `del` if the list is empty now.
 fn notify_popped(
     cx: &mut Cx<'_>,
@@ -116,15 +83,8 @@ fn notify_popped(
     key_outcome: KeyOutcome,
 ) {
     cx.data.dirty += count as u64;
-    cx.data.notify(EventClass::List, pop_event(end), key.bytes);
-    notify_removed(cx, key, key_outcome);
-}
-
-/// Records `del` if the key was deleted with its last element.
-fn notify_removed(cx: &mut Cx<'_>, key: &Key<'_>, key_outcome: KeyOutcome) {
-    if key_outcome == KeyOutcome::Removed {
-        cx.data.notify(EventClass::Generic, "del", key.bytes);
-    }
+    cx.data
+        .notify_edit(EventClass::List, pop_event(end), key, key_outcome);
 }
 
 /// Pops up to `count` elements from one end into the reply. Returns false without the key.
@@ -159,16 +119,11 @@ fn pop_elements(
         }
         EditOutcome::changed(count)
     });
-    match outcome {
-        Ok(Some((0, _))) => Ok(true),
-        Ok(Some((count, key_outcome))) => {
-            notify_popped(cx, key, end, count, key_outcome);
-            Ok(true)
-        }
-        Ok(None) => Ok(false),
-        Err(error) => {
-            cx.reply.truncate_to(mark);
-            Err(error)
-        }
+    let Some((count, key_outcome)) = outcome.inspect_err(|_| cx.reply.truncate_to(mark))? else {
+        return Ok(false);
+    };
+    if count > 0 {
+        notify_popped(cx, key, end, count, key_outcome);
     }
+    Ok(true)
 }

@@ -6,9 +6,9 @@ use crate::core::spec::flags::{FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
 use crate::core::spec::{CommandGroup, Handler, Spec};
 use crate::data::access::KEY;
-use crate::data::elements::parse_pop_count;
-use crate::data::list::{ENDS, parse_end, pop_elements};
-use larder_base::num::parse_i64;
+use crate::data::elements::MultiPop;
+use crate::data::list::{END_NAMES, ENDS, pop_elements};
+use crate::data::parse::parse_at_least;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
@@ -95,66 +95,35 @@ fn pop(cx: &mut Cx<'_>, args: Args<'_>, end: ListEnd, name: &'static str) -> Res
         }
         return Ok(());
     };
-    let count = parse_i64(count)
-        .and_then(|count| usize::try_from(count).ok())
-        .ok_or(Error::MustBePositive)?;
+    let count = parse_at_least(count, 0, Error::MustBePositive)?;
     if !pop_elements(cx, &key, end, count, |reply, popped| reply.array(popped))? {
         cx.reply.null_array();
     }
     Ok(())
 }
 
-/// The arguments of LMPOP and BLMPOP.
-pub(super) struct LmpopRequest<'a> {
-    keys: Args<'a>,
-    numkeys: usize,
-    end: ListEnd,
-    count: usize,
-}
-
-impl<'a> LmpopRequest<'a> {
-    /// Parses `numkeys key … <LEFT | RIGHT> [COUNT count]`, which starts at index `at`.
-    pub(super) fn parse(args: Args<'a>, at: usize) -> Result<Self, Error> {
-        let numkeys = args
-            .get(at)
-            .and_then(parse_i64)
-            .filter(|numkeys| *numkeys > 0);
-        let numkeys =
-            usize::try_from(numkeys.ok_or(Error::NumkeysNotPositive)?).unwrap_or(usize::MAX);
-        let keys = args.from_index(at + 1);
-        let end = parse_end(keys.get(numkeys).ok_or(Error::Syntax)?)?;
-        Ok(Self {
-            keys,
-            numkeys,
-            end,
-            count: parse_pop_count(keys.from_index(numkeys + 1))?,
-        })
-    }
-
-    pub(super) fn keys(&self) -> impl Iterator<Item = &'a [u8]> {
-        self.keys.iter().take(self.numkeys)
-    }
-
-    /// Pops from the first non-empty list. Returns false if all are empty.
-    pub(super) fn pop_first_available(&self, cx: &mut Cx<'_>) -> Result<bool, Error> {
-        for bytes in self.keys() {
-            let key = cx.data.key(bytes);
-            let popped = pop_elements(cx, &key, self.end, self.count, |reply, popped| {
-                reply.array(2);
-                reply.bulk(bytes);
-                reply.array(popped);
-            })?;
-            if popped {
-                return Ok(true);
-            }
+/// Pops from the first non-empty list of LMPOP or BLMPOP. Returns false if all are empty.
+pub(super) fn pop_first_available(
+    cx: &mut Cx<'_>,
+    request: &MultiPop<'_, ListEnd>,
+) -> Result<bool, Error> {
+    for bytes in request.keys.iter() {
+        let key = cx.data.key(bytes);
+        let popped = pop_elements(cx, &key, request.end, request.count, |reply, popped| {
+            reply.array(2);
+            reply.bulk(bytes);
+            reply.array(popped);
+        })?;
+        if popped {
+            return Ok(true);
         }
-        Ok(false)
     }
+    Ok(false)
 }
 
 fn lmpop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let request = LmpopRequest::parse(args, 1)?;
-    if !request.pop_first_available(cx)? {
+    let request = MultiPop::parse(args.from_index(1), END_NAMES)?;
+    if !pop_first_available(cx, &request)? {
         cx.reply.null_array();
     }
     Ok(())

@@ -7,9 +7,8 @@ use crate::core::spec::flags::{FAST, READONLY};
 use crate::core::spec::key_spec::{ACCESS, RO};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
-use crate::data::elements::{write_element, write_element_or_null};
-use crate::data::list::{parse_index, resolve_range};
-use larder_base::num::parse_i64;
+use crate::data::elements::{resolve_range, write_element, write_element_or_null};
+use crate::data::parse::{OUT_OF_SYMMETRIC_RANGE, parse_at_least, parse_integer};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
@@ -87,23 +86,25 @@ fn llen(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn lrange(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let start = parse_index(&args[2])?;
-    let stop = parse_index(&args[3])?;
+    let start = parse_integer(&args[2])?;
+    let stop = parse_integer(&args[3])?;
     let key = cx.data.key(&args[1]);
     let Some(list) = cx.data.get_value::<List>(&key)? else {
         cx.reply.array(0);
         return Ok(());
     };
-    let (first, count) = resolve_range(start, stop, list.len());
-    cx.reply.array(count);
-    list.visit(first, count, |element| write_element(cx.reply, element));
+    let range = resolve_range(start, stop, list.len());
+    cx.reply.array(range.len());
+    list.visit(range.start, range.len(), |element| {
+        write_element(cx.reply, element)
+    });
     Ok(())
 }
 
 fn lindex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let element = match cx.data.get_value::<List>(&key)? {
-        Some(list) => list.get(parse_index(&args[2])?),
+        Some(list) => list.get(parse_integer(&args[2])?),
         None => None,
     };
     write_element_or_null(cx.reply, element);
@@ -142,10 +143,12 @@ impl<'a> LposSearch<'a> {
                     search.skip = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
                 }
                 b"count" => {
-                    search.count = Some(parse_non_negative(value, "ERR COUNT can't be negative")?)
+                    let negative = Error::Fixed("ERR COUNT can't be negative");
+                    search.count = Some(parse_at_least(value, 0, negative)?)
                 }
                 b"maxlen" => {
-                    search.maxlen = parse_non_negative(value, "ERR MAXLEN can't be negative")?
+                    let negative = Error::Fixed("ERR MAXLEN can't be negative");
+                    search.maxlen = parse_at_least(value, 0, negative)?
                 }
                 _ => return Err(Error::Syntax),
             }
@@ -155,15 +158,9 @@ impl<'a> LposSearch<'a> {
 
     /// Calls `found` with the index of each match.
     fn run(&self, list: ListRef<'_>, found: impl FnMut(usize)) {
-        let len = list.len();
         if self.from_tail {
-            self.scan(
-                list.iter()
-                    .rev()
-                    .enumerate()
-                    .map(|(at, element)| (len - 1 - at, element)),
-                found,
-            );
+            let indexes = (0..list.len()).rev();
+            self.scan(indexes.zip(list.iter().rev()), found);
         } else {
             self.scan(list.iter().enumerate(), found);
         }
@@ -188,27 +185,14 @@ impl<'a> LposSearch<'a> {
 }
 
 fn parse_rank(text: &[u8]) -> Result<i64, Error> {
-    match parse_index(text)? {
+    match parse_integer(text)? {
         0 => Err(Error::Fixed(
             "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to \
              start from the end of the list",
         )),
-        i64::MIN => Err(out_of_symmetric_range()),
+        i64::MIN => Err(OUT_OF_SYMMETRIC_RANGE),
         rank => Ok(rank),
     }
-}
-
-/// Redis names the one integer without a positive counterpart as out of range.
-pub(super) fn out_of_symmetric_range() -> Error {
-    Error::Fixed(
-        "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
-    )
-}
-
-fn parse_non_negative(text: &[u8], error: &'static str) -> Result<usize, Error> {
-    parse_i64(text)
-        .and_then(|number| usize::try_from(number).ok())
-        .ok_or(Error::Fixed(error))
 }
 
 fn lpos(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

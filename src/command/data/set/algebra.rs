@@ -13,9 +13,8 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
-use crate::data::elements::check_repeats;
-use crate::data::elements::write_element;
-use larder_base::num::parse_i64;
+use crate::data::elements::{check_repeats, write_element};
+use crate::data::parse::parse_at_least;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -285,10 +284,7 @@ fn store(
 }
 
 fn sintercard(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let numkeys = parse_i64(&args[1]).and_then(|numkeys| usize::try_from(numkeys).ok());
-    let numkeys = numkeys
-        .filter(|&numkeys| numkeys > 0)
-        .ok_or(Error::NumkeysNotPositive)?;
+    let numkeys = parse_at_least(&args[1], 1, Error::NumkeysNotPositive)?;
     if numkeys > args.len() - 2 {
         return Err(Error::Fixed(
             "ERR Number of keys can't be greater than number of args",
@@ -300,8 +296,8 @@ fn sintercard(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         if name.as_bytes() != b"limit" {
             return Err(Error::Syntax);
         }
-        let number = parse_i64(options.value()?).and_then(|number| usize::try_from(number).ok());
-        limit = number.ok_or(Error::Fixed("ERR LIMIT can't be negative"))?;
+        let negative = Error::Fixed("ERR LIMIT can't be negative");
+        limit = parse_at_least(options.value()?, 0, negative)?;
     }
     let keys = look_up(cx, args.from_index(2).iter().take(numkeys))?;
     let sets = peek_sets(&cx.data, &keys)?;

@@ -154,10 +154,8 @@ fn srem(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let (removed, key_outcome) = edited.unwrap_or((0, KeyOutcome::Untouched));
     if removed > 0 {
         cx.data.dirty += removed as u64;
-        cx.data.notify(EventClass::Set, "srem", key.bytes);
-        if key_outcome == KeyOutcome::Removed {
-            cx.data.notify(EventClass::Generic, "del", key.bytes);
-        }
+        cx.data
+            .notify_edit(EventClass::Set, "srem", &key, key_outcome);
     }
     cx.reply.integer(removed as i64);
     Ok(())
@@ -190,10 +188,9 @@ fn smove(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         EditOutcome::changed_if(set.remove(member), ())
     })?;
     cx.data.dirty += 1;
-    cx.data.notify(EventClass::Set, "srem", source.bytes);
-    if left.is_some_and(|(_, key_outcome)| key_outcome == KeyOutcome::Removed) {
-        cx.data.notify(EventClass::Generic, "del", source.bytes);
-    }
+    let key_outcome = left.map_or(KeyOutcome::Untouched, |((), key_outcome)| key_outcome);
+    cx.data
+        .notify_edit(EventClass::Set, "srem", &source, key_outcome);
     if edited.is_some_and(|(added, _)| added) {
         cx.data.dirty += 1;
         cx.data.notify(EventClass::Set, "sadd", destination.bytes);

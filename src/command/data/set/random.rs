@@ -9,7 +9,7 @@ use crate::core::spec::key_spec::{ACCESS, DELETE, RO, RW};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{KEY, edit_error};
 use crate::data::elements::{RandomCount, write_element, write_element_or_null, write_repeated};
-use larder_base::num::parse_i64;
+use crate::data::parse::parse_at_least;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -66,19 +66,13 @@ pub(crate) const COMMANDS: &[Spec] = &[
 fn spop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let count = match args.get(2) {
         Some(_) if args.len() > 3 => return Err(Error::Syntax),
-        Some(text) => {
-            let count = parse_i64(text).and_then(|count| usize::try_from(count).ok());
-            Some(count.ok_or(Error::MustBePositive)?)
-        }
+        Some(text) => Some(parse_at_least(text, 0, Error::MustBePositive)?),
         None => None,
     };
 
     let key = cx.data.key(&args[1]);
     let mark = cx.reply.mark();
-    let popped = pop(cx, &key, count);
-    if popped.is_err() {
-        cx.reply.truncate_to(mark);
-    }
+    let popped = pop(cx, &key, count).inspect_err(|_| cx.reply.truncate_to(mark));
     let Some((popped, key_outcome)) = popped? else {
         match count {
             None => cx.reply.null(),
@@ -89,10 +83,8 @@ fn spop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
     if popped > 0 {
         cx.data.dirty += popped as u64;
-        cx.data.notify(EventClass::Set, "spop", key.bytes);
-        if key_outcome == KeyOutcome::Removed {
-            cx.data.notify(EventClass::Generic, "del", key.bytes);
-        }
+        cx.data
+            .notify_edit(EventClass::Set, "spop", &key, key_outcome);
     }
     Ok(())
 }

@@ -6,6 +6,7 @@
 use crate::core::context::Cx;
 use crate::core::database::Data;
 use crate::data::growth;
+use crate::data::parse::until_nul;
 use crate::data::sort::pattern::{Lookups, TextRef};
 use crate::data::sort::{Limit, SortOptions};
 use larder_base::num::parse_f64;
@@ -79,17 +80,11 @@ pub(crate) fn run(
         options.by = None;
     }
 
-    let outcome = match value {
-        Some(value) => sort_elements(
-            &cx.data,
-            value,
-            &options,
-            &mut lookups,
-            growth::room_bytes(cx),
-        ),
-        None => Ok(Vec::new()),
+    let room_bytes = growth::room_bytes(cx);
+    let items = match value {
+        Some(value) => sort_elements(&cx.data, value, &options, &mut lookups, room_bytes)?,
+        None => Vec::new(),
     };
-    let items = outcome?;
 
     let Some(destination) = options.store else {
         write(cx.reply, &cx.data, &items, &options, &mut lookups);
@@ -263,7 +258,7 @@ fn weight_of<'d>(
 /// Parses a weight like C's `strtod`: leading blanks are skipped, a NUL byte ends the number, and
 /// an empty text is 0.
 fn score(text: &[u8]) -> Result<f64, Error> {
-    let text = text.split(|&byte| byte == 0).next().unwrap_or_default();
+    let text = until_nul(text);
     if text.is_empty() {
         return Ok(0.0);
     }

@@ -13,14 +13,15 @@
 //! stored.
 
 use crate::core::context::Cx;
+use crate::core::options::Options;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::category::{DANGEROUS, LIST, SET, SORTEDSET};
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, OW, RO, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::elements::REPEATS_MAX;
+use crate::data::parse::parse_integer;
 use crate::data::sort::pattern::SortPattern;
-use larder_base::num::parse_i64;
 use larder_base::slot::{Slot, slot_of};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -181,34 +182,21 @@ impl<'a> SortOptions<'a> {
             store: None,
         };
 
-        let mut at = 0;
-        while let Some(option) = words.get(at) {
-            let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
-            let value = words.get(at + 1);
-            let second = words.get(at + 2);
-            at += 1;
-
-            match (value, second) {
-                _ if is(b"asc") => options.descending = false,
-                _ if is(b"desc") => options.descending = true,
-                _ if is(b"alpha") => options.alpha = true,
-                (Some(offset), Some(count)) if is(b"limit") => {
-                    let integer = |text| parse_i64(text).ok_or(Error::NotAnInteger);
-                    options.limit = Limit {
-                        offset: integer(offset)?,
-                        count: integer(count)?,
-                    };
-                    at += 2;
+        let mut words = Options::new(words);
+        while let Some(name) = words.next_name() {
+            match name.as_bytes() {
+                b"asc" => options.descending = false,
+                b"desc" => options.descending = true,
+                b"alpha" => options.alpha = true,
+                b"limit" => {
+                    let values = words.values(2)?;
+                    options.limit.offset = parse_integer(&values[0])?;
+                    options.limit.count = parse_integer(&values[1])?;
                 }
-                (Some(key), _) if may_store && is(b"store") => {
-                    options.store = Some(key);
-                    at += 1;
-                }
-                (Some(pattern), _) if is(b"by") => {
-                    options.set_by(pattern, slot)?;
-                    at += 1;
-                }
-                (Some(pattern), _) if is(b"get") => {
+                b"store" if may_store => options.store = Some(words.value()?),
+                b"by" => options.set_by(words.value()?, slot)?,
+                b"get" => {
+                    let pattern = words.value()?;
                     if pattern != b"#" && !is_of_slot(pattern, slot) {
                         return Err(GET_DENIED);
                     }
@@ -218,7 +206,6 @@ impl<'a> SortOptions<'a> {
                         )));
                     }
                     options.gets.push(SortPattern::parse(pattern));
-                    at += 1;
                 }
                 _ => return Err(Error::Syntax),
             }

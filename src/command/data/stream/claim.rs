@@ -106,20 +106,19 @@ struct ClaimOptions {
 }
 
 impl ClaimOptions {
-    fn parse_min_idle(text: &[u8], refusal: &'static str) -> Result<u64, Error> {
-        Ok(parse_i64(text).ok_or(Error::Fixed(refusal))?.max(0) as u64)
-    }
-
-    fn new(min_idle_ms: u64, now_ms: u64) -> Self {
-        Self {
-            min_idle_ms,
+    /// Creates the options with the minimum idle time of a request, or returns `refusal` if that is
+    /// no integer.
+    fn new(args: Args<'_>, now_ms: u64, refusal: &'static str) -> Result<Self, Error> {
+        let min_idle_ms = parse_i64(&args[4]).ok_or(Error::Fixed(refusal))?;
+        Ok(Self {
+            min_idle_ms: min_idle_ms.max(0) as u64,
             delivery_ms: now_ms,
             deliveries: None,
             force: false,
             just_id: false,
             last_id: StreamId::MIN,
             now_ms,
-        }
+        })
     }
 
     /// Parses the options after the IDs of XCLAIM.
@@ -132,22 +131,25 @@ impl ClaimOptions {
                 self.force = true;
             } else if is(b"justid") {
                 self.just_id = true;
-            } else if is(b"idle") && options.len() > 0 {
-                let text = options.next().unwrap_or_default();
+            } else if is(b"idle")
+                && let Some(text) = options.next()
+            {
                 let idle_ms = number(text, "ERR Invalid IDLE option argument for XCLAIM")?;
                 self.set_delivery_time((self.now_ms as i64).wrapping_sub(idle_ms));
-            } else if is(b"time") && options.len() > 0 {
-                let text = options.next().unwrap_or_default();
-                self.set_delivery_time(number(
-                    text,
-                    "ERR Invalid TIME option argument for XCLAIM",
-                )?);
-            } else if is(b"retrycount") && options.len() > 0 {
-                let text = options.next().unwrap_or_default();
+            } else if is(b"time")
+                && let Some(text) = options.next()
+            {
+                let at_ms = number(text, "ERR Invalid TIME option argument for XCLAIM")?;
+                self.set_delivery_time(at_ms);
+            } else if is(b"retrycount")
+                && let Some(text) = options.next()
+            {
                 let count = number(text, "ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
                 self.deliveries = u64::try_from(count).ok();
-            } else if is(b"lastid") && options.len() > 0 {
-                self.last_id = parse_id(options.next().unwrap_or_default())?;
+            } else if is(b"lastid")
+                && let Some(text) = options.next()
+            {
+                self.last_id = parse_id(text)?;
             } else {
                 let word = quoted(word);
                 return Err(Error::err(format!("Unrecognized XCLAIM option '{word}'")));
@@ -258,9 +260,8 @@ fn parse_xclaim(
     args: Args<'_>,
     now_ms: u64,
 ) -> Result<(ClaimOptions, impl Iterator<Item = StreamId>), Error> {
-    let min_idle_ms =
-        ClaimOptions::parse_min_idle(&args[4], "ERR Invalid min-idle-time argument for XCLAIM")?;
-    let mut claim = ClaimOptions::new(min_idle_ms, now_ms);
+    let refusal = "ERR Invalid min-idle-time argument for XCLAIM";
+    let mut claim = ClaimOptions::new(args, now_ms, refusal)?;
     let ids = args
         .from_index(5)
         .iter()
@@ -310,12 +311,9 @@ fn claim_ids(
 
 /// Parses the options, the first ID, and the maximum number of entries.
 fn parse_xautoclaim(args: Args<'_>, now_ms: u64) -> Result<(ClaimOptions, StreamId, usize), Error> {
-    let min_idle_ms = ClaimOptions::parse_min_idle(
-        &args[4],
-        "ERR Invalid min-idle-time argument for XAUTOCLAIM",
-    )?;
+    let refusal = "ERR Invalid min-idle-time argument for XAUTOCLAIM";
+    let mut claim = ClaimOptions::new(args, now_ms, refusal)?;
     let start = parse_start(&args[5])?;
-    let mut claim = ClaimOptions::new(min_idle_ms, now_ms);
     let mut count = COUNT_DEFAULT;
     let mut options = Options::new(args.from_index(6));
     while let Some(name) = options.next_name() {

@@ -7,9 +7,8 @@ use crate::core::spec::flags::{DENYOOM, Flags, WRITE};
 use crate::core::spec::key_spec::{DELETE, INSERT, KeySpec, RW, UPDATE};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::data::access::CreateMissing;
-use crate::data::stream::{
-    BoxedStream, no_group, notify_consumer_created, parse_any_id, parse_id, parse_integer,
-};
+use crate::data::parse::parse_integer;
+use crate::data::stream::{BoxedStream, no_group, notify_consumer_created, parse_any_id, parse_id};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;

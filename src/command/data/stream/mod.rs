@@ -17,7 +17,7 @@
 use crate::core::database::Data;
 use crate::data::access::edit_error;
 use crate::data::elements::write_element;
-use larder_base::num::parse_i64;
+use crate::data::parse::{parse_integer, until_nul};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -91,10 +91,6 @@ fn parse_end(text: &[u8]) -> Result<StreamId, Error> {
     }
 }
 
-fn parse_integer(text: &[u8]) -> Result<i64, Error> {
-    parse_i64(text).ok_or(Error::NotAnInteger)
-}
-
 /// Parses the maximum number of entries. A negative number counts as 0.
 fn parse_count(text: &[u8]) -> Result<usize, Error> {
     Ok(usize::try_from(parse_integer(text)?.max(0)).unwrap_or(usize::MAX))
@@ -148,7 +144,7 @@ fn notify_consumer_created(data: &mut Data<'_>, key: &[u8]) {
 
 /// Formats a name for an error. As in Redis, it ends at its first NUL byte.
 fn quoted(name: &[u8]) -> Cow<'_, str> {
-    String::from_utf8_lossy(name.split(|byte| *byte == 0).next().unwrap_or_default())
+    String::from_utf8_lossy(until_nul(name))
 }
 
 /// The error for a missing key or group.

@@ -6,9 +6,9 @@ use crate::core::spec::flags::{FAST, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, RO, RW, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
+use crate::data::parse::parse_integer;
 use crate::data::stream::{
-    BoxedStream, no_key_or_group, parse_count, parse_end, parse_id, parse_integer, parse_start,
-    write_id,
+    BoxedStream, no_key_or_group, parse_count, parse_end, parse_id, parse_start, write_id,
 };
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -186,62 +186,45 @@ fn write_summary(reply: &mut Reply, group: &Readers) {
 }
 
 fn write_matching(reply: &mut Reply, group: &Readers, filter: &PendingFilter<'_>, now_ms: u64) {
-    let mut out = PendingWriter {
-        reply,
-        now_ms,
-        min_idle_ms: filter.min_idle_ms,
-        written: 0,
-    };
-    let mark = out.reply.deferred_array();
-    if let Some(name) = filter.consumer {
-        let consumer = group
-            .find_consumer(name)
-            .and_then(|consumer| group.consumer(consumer));
-        let ids = consumer
-            .into_iter()
-            .flat_map(|consumer| consumer.pending_from(filter.start));
-        for id in ids.take_while(|id| *id <= filter.end) {
-            if out.written >= filter.count {
-                break;
-            }
-            if let Some(nack) = group.nack(id) {
-                out.write(id, consumer, &nack);
-            }
-        }
-    } else {
-        for (id, nack) in group
+    let Some(name) = filter.consumer else {
+        let pending = group
             .pending_from(filter.start)
-            .take_while(|(id, _)| *id <= filter.end)
-        {
-            if out.written >= filter.count {
-                break;
-            }
-            out.write(id, group.consumer(nack.consumer), nack);
-        }
-    }
-    let PendingWriter { reply, written, .. } = out;
-    reply.close_array(mark, written);
+            .map(|(id, nack)| (id, *nack));
+        return write_filtered(reply, group, pending, filter, now_ms);
+    };
+    let consumer = group
+        .find_consumer(name)
+        .and_then(|consumer| group.consumer(consumer));
+    let ids = consumer
+        .into_iter()
+        .flat_map(|consumer| consumer.pending_from(filter.start));
+    let pending = ids.filter_map(|id| Some((id, group.nack(id)?)));
+    write_filtered(reply, group, pending, filter, now_ms);
 }
 
-/// Writes the pending entries with a minimum idle time.
-struct PendingWriter<'a> {
-    reply: &'a mut Reply,
+/// Writes those of the `pending` entries that the filter's end, idle time and count allow.
+fn write_filtered(
+    reply: &mut Reply,
+    group: &Readers,
+    pending: impl Iterator<Item = (StreamId, Nack)>,
+    filter: &PendingFilter<'_>,
     now_ms: u64,
-    min_idle_ms: u64,
-    written: usize,
-}
-
-impl PendingWriter<'_> {
-    fn write(&mut self, id: StreamId, consumer: Option<&Consumer>, nack: &Nack) {
-        let idle_ms = self.now_ms.saturating_sub(nack.delivery_ms);
-        if idle_ms < self.min_idle_ms {
-            return;
+) {
+    let mark = reply.deferred_array();
+    let mut written = 0;
+    for (id, nack) in pending {
+        if id > filter.end || written >= filter.count {
+            break;
         }
-        self.reply.array(4);
-        write_id(self.reply, id);
-        self.reply.bulk(consumer.map_or(b"", Consumer::name));
-        self.reply.integer(idle_ms as i64);
-        self.reply.integer(nack.deliveries as i64);
-        self.written += 1;
+        let idle_ms = now_ms.saturating_sub(nack.delivery_ms);
+        if idle_ms >= filter.min_idle_ms {
+            reply.array(4);
+            write_id(reply, id);
+            reply.bulk(group.consumer(nack.consumer).map_or(b"", Consumer::name));
+            reply.integer(idle_ms as i64);
+            reply.integer(nack.deliveries as i64);
+            written += 1;
+        }
     }
+    reply.close_array(mark, written);
 }

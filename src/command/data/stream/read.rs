@@ -357,17 +357,13 @@ fn block_or_null(
         .iter()
         .take(options.streams)
         .collect();
-    let timeout_ms = Some(block_ms).filter(|block_ms| *block_ms > 0);
-    let on_timeout = TimeoutReply::NullArray;
-    block_client::block_client(
-        cx,
-        WaitRequest {
-            keys: &keys,
-            timeout_ms,
-            on_timeout,
-            args: rewritten(),
-        },
-    )
+    let request = WaitRequest {
+        keys: &keys,
+        timeout_ms: Some(block_ms).filter(|block_ms| *block_ms > 0),
+        on_timeout: TimeoutReply::NullArray,
+        args: rewritten(),
+    };
+    block_client::block_client(cx, request)
 }
 
 /// The read of one stream by a consumer.
@@ -417,17 +413,14 @@ fn xreadgroup(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut replies = StreamReplies::new(cx.reply);
     for (at, after_id) in after_ids.into_iter().enumerate() {
         let key = cx.data.key(&args[options.keys_at + at]);
-        let count = options.count;
-        let no_ack = options.no_ack;
-        let now_ms = cx.now_ms;
         let request = GroupRead {
             key: key.bytes,
             group,
             consumer,
             after: after_id,
-            count,
-            no_ack,
-            now_ms,
+            count: options.count,
+            no_ack: options.no_ack,
+            now_ms: cx.now_ms,
         };
 
         let (outcome, _) = edit(&mut cx.data, &key, |stream| {

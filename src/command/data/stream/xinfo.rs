@@ -6,9 +6,8 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{ACCESS, KeySpec, RO};
 use crate::core::spec::{CommandGroup, Spec, category};
-use crate::data::stream::{
-    BoxedStream, ENTRY, no_group, parse_integer, write_entries, write_entry, write_id,
-};
+use crate::data::parse::parse_integer;
+use crate::data::stream::{BoxedStream, ENTRY, no_group, write_entries, write_entry, write_id};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;

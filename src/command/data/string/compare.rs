@@ -9,11 +9,11 @@ use crate::core::spec::flags::{FAST, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, DELETE, KeyFlags, RM, RO, RW, VARIABLE_FLAGS};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
+use crate::data::parse::parse_choice;
 use crate::data::string::{find_string, get_string};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
-use larder_store::key::Key;
 
 /// Hexadecimal digits of a digest.
 const DIGEST_DIGITS: usize = 16;
@@ -85,15 +85,12 @@ impl Comparison {
     /// Returns the comparison of an option, or `None` for any other word.
     pub(super) fn of_option(word: &[u8]) -> Option<Self> {
         let options = [
-            (&b"ifeq"[..], Self::Equal),
-            (b"ifne", Self::NotEqual),
-            (b"ifdeq", Self::DigestEqual),
-            (b"ifdne", Self::DigestNotEqual),
+            ("ifeq", Self::Equal),
+            ("ifne", Self::NotEqual),
+            ("ifdeq", Self::DigestEqual),
+            ("ifdne", Self::DigestNotEqual),
         ];
-        options
-            .iter()
-            .find(|(name, _)| word.eq_ignore_ascii_case(name))
-            .map(|(_, comparison)| *comparison)
+        parse_choice(word, &options)
     }
 
     /// Whether a value meets the condition with this operand. A missing value is equal to none.
@@ -143,7 +140,8 @@ fn delex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         ))?;
         is_spared = !comparison.holds(cx.data.db(&key).plain_string(found).as_deref(), &args[3])?;
     }
-    delete_unless(cx, &key, is_spared);
+    let is_deleted = !is_spared && cx.delete_key(&key);
+    cx.reply.integer(i64::from(is_deleted));
     Ok(())
 }
 
@@ -151,18 +149,9 @@ fn delifeq(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let is_spared = find_string(cx, &key)?
         .is_some_and(|found| cx.data.db(&key).plain_string(found).as_deref() != Some(&args[2]));
-    delete_unless(cx, &key, is_spared);
+    let is_deleted = !is_spared && cx.delete_key(&key);
+    cx.reply.integer(i64::from(is_deleted));
     Ok(())
-}
-
-/// Deletes the key as DEL does, unless its value has failed a condition. Replies with the number of
-/// deleted keys.
-fn delete_unless(cx: &mut Cx<'_>, key: &Key<'_>, is_spared: bool) {
-    let dirty = cx.data.dirty;
-    if !is_spared {
-        cx.delete_key(key);
-    }
-    cx.reply.integer((cx.data.dirty - dirty) as i64);
 }
 
 fn digest(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

@@ -211,11 +211,9 @@ impl CommonSubsequence {
             if left[i] == right[j] {
                 match parts.last_mut() {
                     Some(part) if open => {
-                        *part = MatchingRange {
-                            left: i,
-                            right: j,
-                            length: part.length + 1,
-                        }
+                        part.left = i;
+                        part.right = j;
+                        part.length += 1;
                     }
                     _ => parts.push(MatchingRange {
                         left: i,

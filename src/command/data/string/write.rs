@@ -236,11 +236,8 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     }
 
-    let stored = store_by_rule(cx, &key, found, &args[2], expiry, &options, fill);
-    if stored.is_err() {
-        cx.reply.truncate_to(mark);
-    }
-    stored
+    store_by_rule(cx, &key, found, &args[2], expiry, &options, fill)
+        .inspect_err(|_| cx.reply.truncate_to(mark))
 }
 
 /// The attributes of a write that its options do not name.
@@ -395,11 +392,8 @@ fn getset(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if !cx.reply.enforce_limit(mark) {
         return Ok(());
     }
-    let stored = store(cx, &key, found, &args[2], "set", ExpiryUpdate::Clear);
-    if stored.is_err() {
-        cx.reply.truncate_to(mark);
-    }
-    stored
+    store(cx, &key, found, &args[2], "set", ExpiryUpdate::Clear)
+        .inspect_err(|_| cx.reply.truncate_to(mark))
 }
 
 fn getdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

@@ -14,7 +14,6 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
-use larder_store::value::Thresholds;
 use larder_store::value::zset::{AddOptions, SortedSet, ZaddOutcome};
 
 /// Rows of the command table.
@@ -135,12 +134,7 @@ fn add(cx: &mut Cx<'_>, args: Args<'_>, preset: AddOptions) -> Result<(), Error>
             ZaddOutcome::Skipped | ZaddOutcome::NotANumber => cx.reply.null(),
         }
     } else {
-        let count = if counts_changes {
-            outcome.added + outcome.updated
-        } else {
-            outcome.added
-        };
-        cx.reply.integer(count);
+        cx.reply.integer(outcome.count(counts_changes));
     }
     Ok(())
 }
@@ -175,10 +169,23 @@ fn check(options: AddOptions, pairs: usize) -> Result<(), Error> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AddedMembers {
     /// Number of new members.
-    pub added: i64,
+    added: i64,
     /// Number of members with a changed score.
-    pub updated: i64,
+    updated: i64,
     last: ZaddOutcome,
+}
+
+impl AddedMembers {
+    const NONE: Self = Self {
+        added: 0,
+        updated: 0,
+        last: ZaddOutcome::Skipped,
+    };
+
+    /// The number of new members. With `counts_changes`, as for CH, updated ones count too.
+    pub(crate) fn count(self, counts_changes: bool) -> i64 {
+        self.added + if counts_changes { self.updated } else { 0 }
+    }
 }
 
 /// Adds members with their scores to a sorted set, which is created if necessary, and records the
@@ -198,30 +205,18 @@ pub(crate) fn add_members<'a>(
     } else {
         CreateMissing::Yes
     };
-    let edited = cx.edit(
-        &key,
-        create,
-        |set: &mut SortedSet, thresholds: &Thresholds| {
-            let mut outcome = AddedMembers {
-                added: 0,
-                updated: 0,
-                last: ZaddOutcome::Skipped,
-            };
-            for (score, member) in members {
-                outcome.last = set.add(member, score, options, thresholds);
-                outcome.added += i64::from(matches!(outcome.last, ZaddOutcome::New(_)));
-                outcome.updated += i64::from(matches!(outcome.last, ZaddOutcome::Updated(_)));
-            }
-            EditOutcome::changed_if(outcome.added + outcome.updated > 0, outcome)
-        },
-    )?;
+    let edited = cx.edit::<SortedSet, _>(&key, create, |set, thresholds| {
+        let mut outcome = AddedMembers::NONE;
+        for (score, member) in members {
+            outcome.last = set.add(member, score, options, thresholds);
+            outcome.added += i64::from(matches!(outcome.last, ZaddOutcome::New(_)));
+            outcome.updated += i64::from(matches!(outcome.last, ZaddOutcome::Updated(_)));
+        }
+        EditOutcome::changed_if(outcome.added + outcome.updated > 0, outcome)
+    })?;
 
     let Some((outcome, _)) = edited else {
-        return Ok(AddedMembers {
-            added: 0,
-            updated: 0,
-            last: ZaddOutcome::Skipped,
-        });
+        return Ok(AddedMembers::NONE);
     };
     if outcome.last == ZaddOutcome::NotANumber {
         return Err(Error::Fixed("ERR resulting score is not a number (NaN)"));

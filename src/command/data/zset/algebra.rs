@@ -10,15 +10,15 @@ use hashbrown::HashTable;
 
 use crate::core::context::Cx;
 use crate::core::database::Data;
+use crate::core::options::Options;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
-use crate::data::elements::check_repeats;
+use crate::data::elements::{check_repeats, write_header};
 use crate::data::growth;
-use crate::data::zset::{
-    parse_at_least, parse_number, store_members, to_small_bytes, write_header, write_member,
-};
+use crate::data::parse::{parse_at_least, parse_choice};
+use crate::data::zset::{parse_number, store_members, to_small_bytes, write_member};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -148,14 +148,20 @@ enum ZsetOperation {
 }
 
 /// How the scores of a member in several sets are combined.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Aggregate {
+    #[default]
     Sum,
     Min,
     Max,
 }
 
 impl Aggregate {
+    fn parse(word: &[u8]) -> Result<Self, Error> {
+        let names = [("sum", Self::Sum), ("min", Self::Min), ("max", Self::Max)];
+        parse_choice(word, &names).ok_or(Error::Syntax)
+    }
+
     fn combine(self, score: f64, other: f64) -> f64 {
         match self {
             Self::Sum => nan_to_zero(score + other),
@@ -181,7 +187,7 @@ enum ResultKind {
 }
 
 /// The options after the keys.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 struct AlgebraOptions {
     weights: Option<Vec<f64>>,
     aggregate: Aggregate,
@@ -197,59 +203,28 @@ impl AlgebraOptions {
         operation: ZsetOperation,
         kind: ResultKind,
     ) -> Result<Self, Error> {
-        let mut options = Self {
-            weights: None,
-            aggregate: Aggregate::Sum,
-            with_scores: false,
-            limit: 0,
-        };
+        let mut options = Self::default();
         let joins = operation != ZsetOperation::Diff && kind != ResultKind::Counts;
 
-        let mut at = 0;
-        while let Some(word) = words.get(at) {
-            let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
-            let remaining = words.len() - at - 1;
-            if joins && remaining >= key_count && is(b"weights") {
-                let weights = words
-                    .from_index(at + 1)
-                    .iter()
-                    .take(key_count)
-                    .map(parse_number);
-                let weights: Option<Vec<f64>> = weights.collect();
-                options.weights =
-                    Some(weights.ok_or(Error::Fixed("ERR weight value is not a float"))?);
-                at += key_count;
-            } else if joins && remaining >= 1 && is(b"aggregate") {
-                options.aggregate = parse_aggregate(&words[at + 1]).ok_or(Error::Syntax)?;
-                at += 1;
-            } else if kind == ResultKind::Returns && is(b"withscores") {
-                options.with_scores = true;
-            } else if kind == ResultKind::Counts && remaining >= 1 && is(b"limit") {
-                options.limit = parse_at_least(
-                    &words[at + 1],
-                    0,
-                    Error::Fixed("ERR LIMIT can't be negative"),
-                )?;
-                at += 1;
-            } else {
-                return Err(Error::Syntax);
+        let mut words = Options::new(words);
+        while let Some(name) = words.next_name() {
+            match name.as_bytes() {
+                b"weights" if joins => {
+                    let weights = words.values(key_count)?.iter().map(parse_number);
+                    let weights: Option<Vec<f64>> = weights.collect();
+                    options.weights =
+                        Some(weights.ok_or(Error::Fixed("ERR weight value is not a float"))?);
+                }
+                b"aggregate" if joins => options.aggregate = Aggregate::parse(words.value()?)?,
+                b"withscores" if kind == ResultKind::Returns => options.with_scores = true,
+                b"limit" if kind == ResultKind::Counts => {
+                    let negative = Error::Fixed("ERR LIMIT can't be negative");
+                    options.limit = parse_at_least(words.value()?, 0, negative)?;
+                }
+                _ => return Err(Error::Syntax),
             }
-            at += 1;
         }
         Ok(options)
-    }
-}
-
-fn parse_aggregate(word: &[u8]) -> Option<Aggregate> {
-    let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
-    if is(b"sum") {
-        Some(Aggregate::Sum)
-    } else if is(b"min") {
-        Some(Aggregate::Min)
-    } else if is(b"max") {
-        Some(Aggregate::Max)
-    } else {
-        None
     }
 }
 

@@ -15,13 +15,13 @@
 //! errors or count as 0, as in Redis.
 
 use crate::core::context::Cx;
-use crate::data::elements::write_element;
+use crate::data::elements::{write_element, write_header};
+use crate::data::parse::{parse_integer, until_nul};
 use larder_base::num::long_double::{self, ParsedDecimal};
-use larder_base::num::{parse_f64, parse_i64};
+use larder_base::num::parse_f64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
-use larder_store::db::collections::KeyOutcome;
 use larder_store::key::Key;
 use larder_store::value::Typed;
 use larder_store::value::listpack::Element;
@@ -67,7 +67,7 @@ fn parse_score_bound(text: &[u8]) -> Option<ScoreBound> {
         [b'(', number @ ..] => (number, true),
         number => (number, false),
     };
-    let number = number.split(|byte| *byte == 0).next().unwrap_or_default();
+    let number = until_nul(number);
     if number.is_empty() {
         return Some(ScoreBound {
             score: 0.0,
@@ -123,44 +123,10 @@ fn parse_lex_range<'a>(min: &'a [u8], max: &'a [u8]) -> Result<LexRange<'a>, Err
 /// # Errors
 /// One of them is not an integer.
 fn parse_rank_range(start: &[u8], stop: &[u8]) -> Result<(i64, i64), Error> {
-    let number = |text| parse_i64(text).ok_or(Error::NotAnInteger);
-    Ok((number(start)?, number(stop)?))
+    Ok((parse_integer(start)?, parse_integer(stop)?))
 }
 
-/// Resolves a range of ranks in a set of `len` members.
-fn resolve_rank_range(start: i64, stop: i64, len: usize) -> std::ops::Range<usize> {
-    let signed = i64::try_from(len).unwrap_or(i64::MAX);
-    let from_end = |rank: i64| {
-        if rank < 0 {
-            rank.saturating_add(signed)
-        } else {
-            rank
-        }
-    };
-    let start = from_end(start).max(0);
-    let stop = from_end(stop).min(signed - 1);
-    if start > stop {
-        0..0
-    } else {
-        start as usize..stop as usize + 1
-    }
-}
-
-/// Parses an integer of at least `min`, or returns `error`.
-fn parse_at_least(text: &[u8], min: i64, error: Error) -> Result<usize, Error> {
-    let number = parse_i64(text)
-        .filter(|number| *number >= min)
-        .ok_or(error)?;
-    Ok(usize::try_from(number).unwrap_or(usize::MAX))
-}
-
-/// Writes the header of an array of `count` members. With scores, it is twice as long in RESP2.
-fn write_header(reply: &mut Reply, count: usize, with_scores: bool) {
-    let is_flat = with_scores && reply.proto() == Proto::Resp2;
-    reply.array(if is_flat { count * 2 } else { count });
-}
-
-/// Writes a member of such an array. In RESP3, a member and its score are a pair.
+/// Writes a member after [`write_header`]. In RESP3, a member and its score are a pair.
 #[inline]
 fn write_member(reply: &mut Reply, member: Element<'_>, score: f64, with_scores: bool) {
     if with_scores && reply.proto() == Proto::Resp3 {
@@ -177,14 +143,6 @@ fn write_members(reply: &mut Reply, members: SortedSetIter<'_>, with_scores: boo
     write_header(reply, members.len(), with_scores);
     for (member, score) in members {
         write_member(reply, member, score, with_scores);
-    }
-}
-
-/// Records the removal of members, and `del` if the key was deleted with its last member.
-fn notify_removal(cx: &mut Cx<'_>, key: &Key<'_>, event: &'static str, key_outcome: KeyOutcome) {
-    cx.data.notify(EventClass::Zset, event, key.bytes);
-    if key_outcome == KeyOutcome::Removed {
-        cx.data.notify(EventClass::Generic, "del", key.bytes);
     }
 }
 
@@ -205,13 +163,15 @@ pub(crate) fn store_members(
     Ok(())
 }
 
-fn to_small_bytes(member: Element<'_>) -> SmallBytes {
+/// Copies a member.
+pub(super) fn to_small_bytes(member: Element<'_>) -> SmallBytes {
     member.with_bytes(|bytes| SmallBytes::from(bytes))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{parse_number, parse_score_bound, resolve_rank_range};
+    use super::{parse_number, parse_score_bound};
+    use crate::data::elements::resolve_range;
     use larder_store::value::zset::ScoreBound;
 
     #[test]
@@ -262,11 +222,7 @@ mod tests {
             (0, i64::MIN, 5, 0..0),
             (0, -1, 0, 0..0),
         ] {
-            assert_eq!(
-                resolve_rank_range(start, stop, len),
-                expected,
-                "{start} {stop}"
-            );
+            assert_eq!(resolve_range(start, stop, len), expected, "{start} {stop}");
         }
     }
 }

@@ -7,12 +7,12 @@ use crate::core::spec::flags::{BLOCKING, FAST, WRITE};
 use crate::core::spec::handling::{PopRule, TimeoutArg};
 use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
 use crate::core::spec::{CommandGroup, Spec};
-use crate::core::wait::blocked::TimeoutReply;
 use crate::data::access::{CreateMissing, KEY};
-use crate::data::elements::{parse_pop_count, write_element};
-use crate::data::zset::{notify_removal, parse_at_least};
-use crate::dispatch::block_client::{self, WaitRequest};
+use crate::data::elements::{MultiPop, block, write_element};
+use crate::data::parse::parse_at_least;
+use crate::dispatch::block_client;
 use larder_hub::clients::blocked::WaitKind;
+use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
@@ -130,6 +130,8 @@ enum ZsetEnd {
     Max,
 }
 
+const END_NAMES: &[(&str, ZsetEnd)] = &[("min", ZsetEnd::Min), ("max", ZsetEnd::Max)];
+
 /// The format of a reply with popped members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PopReplyForm {
@@ -156,14 +158,10 @@ fn pop_one(cx: &mut Cx<'_>, args: Args<'_>, end: ZsetEnd) -> Result<(), Error> {
         2 => (1, PopReplyForm::Flat),
         3 => {
             let count = parse_at_least(&args[2], 0, Error::MustBePositive)?;
-            (
-                count,
-                if cx.reply.proto() == Proto::Resp3 {
-                    PopReplyForm::Pairs
-                } else {
-                    PopReplyForm::Flat
-                },
-            )
+            match cx.reply.proto() {
+                Proto::Resp2 => (count, PopReplyForm::Flat),
+                Proto::Resp3 => (count, PopReplyForm::Pairs),
+            }
         }
         _ => return Err(Error::Syntax),
     };
@@ -174,55 +172,23 @@ fn pop_one(cx: &mut Cx<'_>, args: Args<'_>, end: ZsetEnd) -> Result<(), Error> {
 }
 
 fn zmpop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let request = ZmpopRequest::parse(args.from_index(1))?;
-    if !request.pop(cx)? {
+    let request = MultiPop::parse(args.from_index(1), END_NAMES)?;
+    if !pop_first_available(cx, &request)? {
         cx.reply.null_array();
     }
     Ok(())
 }
 
-/// The arguments of ZMPOP and BZMPOP.
-struct ZmpopRequest<'a> {
-    keys: Args<'a>,
-    key_count: usize,
-    end: ZsetEnd,
-    count: usize,
-}
-
-impl<'a> ZmpopRequest<'a> {
-    /// Parses the number of keys and the arguments after it.
-    fn parse(args: Args<'a>) -> Result<Self, Error> {
-        let key_count = args.get(0).unwrap_or_default();
-        let key_count = parse_at_least(key_count, 1, Error::NumkeysNotPositive)?;
-        let at = key_count.saturating_add(1);
-        let end = match args.get(at) {
-            Some(word) if word.eq_ignore_ascii_case(b"min") => ZsetEnd::Min,
-            Some(word) if word.eq_ignore_ascii_case(b"max") => ZsetEnd::Max,
-            _ => return Err(Error::Syntax),
-        };
-
-        Ok(Self {
-            keys: args.from_index(1),
-            key_count,
-            end,
-            count: parse_pop_count(args.from_index(at + 1))?,
-        })
-    }
-
-    fn keys(&self) -> impl Iterator<Item = &'a [u8]> {
-        self.keys.iter().take(self.key_count)
-    }
-
-    /// Pops from the first existing set and replies. Returns false, without a reply, if no set
-    /// exists.
-    fn pop(&self, cx: &mut Cx<'_>) -> Result<bool, Error> {
-        for key in self.keys() {
-            if pop(cx, key, self.end, self.count, PopReplyForm::PairsOfKey)? {
-                return Ok(true);
-            }
+/// Pops from the first existing set of ZMPOP or BZMPOP, and replies. Returns false, without a
+/// reply, if no set exists.
+fn pop_first_available(cx: &mut Cx<'_>, request: &MultiPop<'_, ZsetEnd>) -> Result<bool, Error> {
+    let MultiPop { keys, end, count } = *request;
+    for key in keys.iter() {
+        if pop(cx, key, end, count, PopReplyForm::PairsOfKey)? {
+            return Ok(true);
         }
-        Ok(false)
     }
+    Ok(false)
 }
 
 fn bzpopmin(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -242,33 +208,17 @@ fn pop_or_block(cx: &mut Cx<'_>, args: Args<'_>, end: ZsetEnd) -> Result<(), Err
             return Ok(());
         }
     }
-    block_client::block_client(
-        cx,
-        WaitRequest {
-            keys: &keys,
-            timeout_ms,
-            on_timeout: TimeoutReply::NullArray,
-            args: None,
-        },
-    )
+    block(cx, &keys, timeout_ms)
 }
 
 fn bzmpop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let request = ZmpopRequest::parse(args.from_index(2))?;
+    let request = MultiPop::parse(args.from_index(2), END_NAMES)?;
     let timeout_ms = block_client::parse_timeout(&args[1])?;
-    if request.pop(cx)? {
+    if pop_first_available(cx, &request)? {
         return Ok(());
     }
-    let keys: Vec<&[u8]> = request.keys().collect();
-    block_client::block_client(
-        cx,
-        WaitRequest {
-            keys: &keys,
-            timeout_ms,
-            on_timeout: TimeoutReply::NullArray,
-            args: None,
-        },
-    )
+    let keys: Vec<&[u8]> = request.keys.iter().collect();
+    block(cx, &keys, timeout_ms)
 }
 
 /// Pops up to `count` members from one end of a set and replies with them. Returns false, without a
@@ -316,7 +266,8 @@ fn pop(
         } else {
             "zpopmax"
         };
-        notify_removal(cx, &key, event, key_outcome);
+        cx.data
+            .notify_edit(EventClass::Zset, event, &key, key_outcome);
     }
     Ok(true)
 }

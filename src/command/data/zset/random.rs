@@ -9,9 +9,10 @@ use crate::core::spec::key_spec::{ACCESS, RO};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::elements::{
-    RandomCount, ScanOptions, scan_position, write_element, write_repeated, write_scan,
+    RandomCount, ScanOptions, scan_position, write_element, write_element_or_null, write_header,
+    write_repeated, write_scan,
 };
-use crate::data::zset::{write_header, write_member, write_members};
+use crate::data::zset::{write_member, write_members};
 use larder_base::num::DoubleText;
 use larder_base::rng::Rng;
 use larder_resp::args::Args;
@@ -69,17 +70,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
 ];
 
 fn zrandmember(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let Some(count) = args.get(2) else {
+    if args.len() == 2 {
         return random_member(cx, &args[1]);
-    };
-    let count = RandomCount::parse(count)?;
-    let (count, with_scores) = match args.get(3) {
-        None => (count, false),
-        Some(word) if args.len() == 4 && word.eq_ignore_ascii_case(b"withscores") => {
-            (count.validate_for_pairs()?, true)
-        }
-        Some(_) => return Err(Error::Syntax),
-    };
+    }
+    let (count, with_scores) = RandomCount::parse_with_option(args, b"withscores")?;
 
     let key = cx.data.key(&args[1]);
     let Some(set) = cx.data.get_value::<SortedSet>(&key)? else {
@@ -119,10 +113,7 @@ fn random_member(cx: &mut Cx<'_>, key: &[u8]) -> Result<(), Error> {
     let set = cx.data.get_value::<SortedSet>(&key)?;
     let chosen =
         set.and_then(|set| set.nth_unordered(cx.worker.rng.below(set.len() as u64) as usize));
-    match chosen {
-        Some((member, _)) => write_element(cx.reply, member),
-        None => cx.reply.null(),
-    }
+    write_element_or_null(cx.reply, chosen.map(|(member, _)| member));
     Ok(())
 }
 

@@ -8,9 +8,10 @@ use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
+use crate::data::elements::resolve_range;
 use crate::data::zset::{
-    parse_lex_range, parse_rank_range, parse_score_range, resolve_rank_range, store_members,
-    to_small_bytes, write_members,
+    parse_lex_range, parse_rank_range, parse_score_range, store_members, to_small_bytes,
+    write_members,
 };
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
@@ -272,7 +273,7 @@ impl<'a> RangeRequest<'a> {
         let len = set.len();
         let span = match &self.selector {
             RangeSelector::Ranks(start, stop) => {
-                let span = resolve_rank_range(*start, *stop, len);
+                let span = resolve_range(*start, *stop, len);
                 if self.is_reverse {
                     len - span.end..len - span.start
                 } else {

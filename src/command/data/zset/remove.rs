@@ -8,14 +8,13 @@ use crate::core::spec::flags::{FAST, WRITE};
 use crate::core::spec::key_spec::{DELETE, RW};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
-use crate::data::zset::{
-    notify_removal, parse_lex_range, parse_rank_range, parse_score_range, resolve_rank_range,
-};
+use crate::data::elements::resolve_range;
+use crate::data::zset::{parse_lex_range, parse_rank_range, parse_score_range};
+use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
-use larder_store::value::Thresholds;
 use larder_store::value::zset::{SortedSet, SortedSetRef};
 
 /// Rows of the command table.
@@ -88,7 +87,7 @@ fn zrem(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn zremrangebyrank(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let (start, stop) = parse_rank_range(&args[2], &args[3])?;
     remove_span(cx, &args[1], "zremrangebyrank", |set| {
-        resolve_rank_range(start, stop, set.len())
+        resolve_range(start, stop, set.len())
     })
 }
 
@@ -126,18 +125,15 @@ fn remove(
     remove: impl FnOnce(&mut SortedSet) -> usize,
 ) -> Result<(), Error> {
     let key = cx.data.key(key);
-    let edited = cx.edit(
-        &key,
-        CreateMissing::No,
-        |set: &mut SortedSet, _: &Thresholds| {
-            let removed = remove(set);
-            EditOutcome::changed_if(removed > 0, removed)
-        },
-    )?;
+    let edited = cx.edit::<SortedSet, _>(&key, CreateMissing::No, |set, _| {
+        let removed = remove(set);
+        EditOutcome::changed_if(removed > 0, removed)
+    })?;
     let removed = match edited {
         Some((removed, key_outcome)) if removed > 0 => {
             cx.data.dirty += removed as u64;
-            notify_removal(cx, &key, event, key_outcome);
+            cx.data
+                .notify_edit(EventClass::Zset, event, &key, key_outcome);
             removed
         }
         _ => 0,
