@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use crate::core::context::Cx;
 use crate::core::options::Options;
+use crate::core::spec::arg::Arg;
 use crate::core::wait::blocked::TimeoutReply;
 use crate::data::parse::{OUT_OF_SYMMETRIC_RANGE, parse_at_least, parse_choice, until_nul};
 use crate::dispatch::block_client::{WaitRequest, block_client};
@@ -37,6 +38,15 @@ const TAG_BITS: u32 = f64::MANTISSA_DIGITS - CURSOR_BITS;
 const REPEATED_MAX_BYTES: usize = 64 * 1024 * 1024;
 /// Shortest element of a reply: an empty bulk string.
 const ELEMENT_MIN_BYTES: usize = 6;
+
+/// The option COUNT, as an argument.
+pub(super) const COUNT: Arg = Arg::integer("count").token("COUNT").optional();
+/// The options ASC and DESC, as an argument.
+pub(super) const ORDER: Arg = Arg::one_of(
+    "order",
+    &[Arg::flag("asc", "ASC"), Arg::flag("desc", "DESC")],
+)
+.optional();
 
 /// Writes an element as a bulk string.
 #[inline]

@@ -9,7 +9,7 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeySpec, RO, RW, UPDATE};
-use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::parse::{parse_choice, until_nul};
 use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
@@ -19,66 +19,52 @@ use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    setter(
-        "expire",
-        expire,
-        "1.0.0",
-        "Sets a key's time to live in seconds.",
-        &[Arg::key("key", 0), Arg::integer("seconds"), CONDITION],
-    ),
-    setter(
-        "pexpire",
-        pexpire,
-        "2.6.0",
-        "Sets a key's time to live in milliseconds.",
-        &[Arg::key("key", 0), Arg::integer("milliseconds"), CONDITION],
-    ),
-    setter(
-        "expireat",
-        expireat,
-        "1.2.0",
-        "Sets a key's expiration as a Unix timestamp in seconds.",
-        &[
+    setter("expire", expire)
+        .since("1.0.0")
+        .summary("Sets a key's time to live in seconds.")
+        .args(&[Arg::key("key", 0), Arg::integer("seconds"), CONDITION])
+        .finish(),
+    setter("pexpire", pexpire)
+        .since("2.6.0")
+        .summary("Sets a key's time to live in milliseconds.")
+        .args(&[Arg::key("key", 0), Arg::integer("milliseconds"), CONDITION])
+        .finish(),
+    setter("expireat", expireat)
+        .since("1.2.0")
+        .summary("Sets a key's expiration as a Unix timestamp in seconds.")
+        .args(&[
             Arg::key("key", 0),
             Arg::unix_time("unix-time-seconds"),
             CONDITION,
-        ],
-    ),
-    setter(
-        "pexpireat",
-        pexpireat,
-        "2.6.0",
-        "Sets a key's expiration as a Unix timestamp in milliseconds.",
-        &[
+        ])
+        .finish(),
+    setter("pexpireat", pexpireat)
+        .since("2.6.0")
+        .summary("Sets a key's expiration as a Unix timestamp in milliseconds.")
+        .args(&[
             Arg::key("key", 0),
             Arg::unix_time("unix-time-milliseconds"),
             CONDITION,
-        ],
-    ),
-    getter(
-        "ttl",
-        ttl,
-        "1.0.0",
-        "Returns a key's time to live in seconds.",
-    ),
-    getter(
-        "pttl",
-        pttl,
-        "2.6.0",
-        "Returns a key's time to live in milliseconds.",
-    ),
-    getter(
-        "expiretime",
-        expiretime,
-        "7.0.0",
-        "Returns a key's expiration as a Unix timestamp in seconds.",
-    ),
-    getter(
-        "pexpiretime",
-        pexpiretime,
-        "7.0.0",
-        "Returns a key's expiration as a Unix timestamp in milliseconds.",
-    ),
+        ])
+        .finish(),
+    getter("ttl", ttl)
+        .tips(NONDETERMINISTIC)
+        .since("1.0.0")
+        .summary("Returns a key's time to live in seconds.")
+        .finish(),
+    getter("pttl", pttl)
+        .tips(NONDETERMINISTIC)
+        .since("2.6.0")
+        .summary("Returns a key's time to live in milliseconds.")
+        .finish(),
+    getter("expiretime", expiretime)
+        .since("7.0.0")
+        .summary("Returns a key's expiration as a Unix timestamp in seconds.")
+        .finish(),
+    getter("pexpiretime", pexpiretime)
+        .since("7.0.0")
+        .summary("Returns a key's expiration as a Unix timestamp in milliseconds.")
+        .finish(),
     Spec::new("persist", persist)
         .arity(2)
         .flags(WRITE | FAST)
@@ -96,6 +82,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
 const CHANGED_KEY: &[KeySpec] = &[KeySpec::at(1).flags(RW | UPDATE)];
 const READ_KEY: &[KeySpec] = &[KeySpec::at(1).flags(RO | ACCESS)];
 const KEY: &[Arg] = &[Arg::key("key", 0)];
+/// The replies of TTL and PTTL depend on the time, those of EXPIRETIME and PEXPIRETIME do not.
 const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
 
 const CONDITION: Arg = FIELD_CONDITION.since("7.0.0");
@@ -121,13 +108,8 @@ pub(super) const GETEX_EXPIRATION: &[Arg] = &[
     Arg::flag("persist", "PERSIST"),
 ];
 
-const fn setter(
-    name: &'static str,
-    handler: Handler,
-    since: &'static str,
-    summary: &'static str,
-    args: &'static [Arg],
-) -> Spec {
+/// Starts the row of a command that sets the expiration of a key.
+const fn setter(name: &'static str, handler: Handler) -> SpecBuilder {
     Spec::new(name, handler)
         .arity(-3)
         .flags(WRITE | FAST)
@@ -135,36 +117,21 @@ const fn setter(
         // Further arguments are conditions.
         .idempotent_if(|args| args.len() == 3)
         .group(CommandGroup::Generic)
-        .since(since)
         .complexity("O(1).")
-        .summary(summary)
         .history(&[("7.0.0", "Added the `NX`, `XX`, `GT` and `LT` options.")])
-        .args(args)
         .reply(Schema::Integer)
-        .finish()
 }
 
-const fn getter(
-    name: &'static str,
-    handler: Handler,
-    since: &'static str,
-    summary: &'static str,
-) -> Spec {
-    let builder = Spec::new(name, handler)
+/// Starts the row of a command that returns the expiration of a key.
+const fn getter(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler)
         .arity(2)
         .flags(READONLY | FAST)
         .keys(READ_KEY)
         .group(CommandGroup::Generic)
-        .since(since)
         .complexity("O(1).")
-        .summary(summary)
         .args(KEY)
-        .reply(Schema::Integer);
-    // The replies of TTL and PTTL depend on the time, those of EXPIRETIME and PEXPIRETIME do not.
-    if matches!(name.as_bytes()[0], b't' | b'p') && matches!(name.as_bytes()[1], b't') {
-        return builder.tips(NONDETERMINISTIC).finish();
-    }
-    builder.finish()
+        .reply(Schema::Integer)
 }
 
 /// Unit and reference time of an expiration, as the options of SET and the names of the EXPIRE

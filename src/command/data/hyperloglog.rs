@@ -10,7 +10,7 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, DENYOOM, FAST, MAY_REPLICATE, READONLY, WRITE};
 use crate::core::spec::handling::GatewayRule;
 use crate::core::spec::key_spec::{ACCESS, INSERT, KeySpec, RO, RW};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::access::KEY;
 use crate::data::bitmap::write_at;
 use crate::data::string::{find_string, get_string, string_bytes};
@@ -24,58 +24,48 @@ use larder_store::value::hll::{self, CorruptHll, HllEncoding, REGISTERS, sparse}
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("pfadd", pfadd)
+    row("pfadd", pfadd)
         .arity(-2)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | INSERT)])
-        .group(CommandGroup::HyperLogLog)
-        .since("2.8.9")
         .complexity("O(1) for each element.")
         .summary("Adds elements to a HyperLogLog. Returns 1 if the estimate may change.")
         .args(&[Arg::key("key", 0), Arg::string("element").multiple().optional()])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("pfcount", pfcount)
+    row("pfcount", pfcount)
         .arity(-2)
         .flags(READONLY | MAY_REPLICATE)
         .keys(&[KeySpec::range(1, -1, 1)
             .flags(RW | ACCESS)
             .notes("The estimate for a single key is cached in its value.")])
-        .group(CommandGroup::HyperLogLog)
-        .since("2.8.9")
         .complexity("O(N) where N is the number of keys. For a single unchanged key, the estimate is cached.")
         .summary("Returns the estimated number of distinct elements in one or several HyperLogLogs.")
         .args(&[Arg::key("key", 0).multiple()])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("pfmerge", pfmerge)
+    row("pfmerge", pfmerge)
         .arity(-2)
         .flags(WRITE | DENYOOM)
         .keys(&[KEY.flags(RW | ACCESS | INSERT), KeySpec::range(2, -1, 1).flags(RO | ACCESS)])
-        .group(CommandGroup::HyperLogLog)
-        .since("2.8.9")
         .complexity("O(N) where N is the number of keys.")
         .summary("Merges HyperLogLogs into a destination key, which is created if necessary.")
         .args(&[Arg::key("destkey", 0), Arg::key("sourcekey", 1).multiple().optional()])
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("pfdebug", pfdebug)
+    row("pfdebug", pfdebug)
         .arity(3)
         .flags(WRITE | DENYOOM | ADMIN)
         .keys(&[KeySpec::at(2).flags(RW | ACCESS)])
-        .group(CommandGroup::HyperLogLog)
-        .since("2.8.9")
         .complexity("O(1).")
         .summary("Shows the internal state of a HyperLogLog: encoding, opcodes or registers.")
         .system()
         .args(&[Arg::string("subcommand"), Arg::key("key", 0)])
         .reply(Schema::Any)
         .finish(),
-    Spec::new("pfselftest", pfselftest)
+    row("pfselftest", pfselftest)
         .arity(1)
         .flags(ADMIN)
-        .group(CommandGroup::HyperLogLog)
-        .since("2.8.9")
         .gateway(GatewayRule::ThisNode)
         .complexity("O(1).")
         .summary("Tests the implementation of HyperLogLogs.")
@@ -86,6 +76,13 @@ pub(crate) const COMMANDS: &[Spec] = &[
 
 const NOT_HYPERLOGLOG: Error =
     Error::Fixed("WRONGTYPE Key is not a valid HyperLogLog string value.");
+
+/// Starts the row of a command on HyperLogLogs.
+const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler)
+        .group(CommandGroup::HyperLogLog)
+        .since("2.8.9")
+}
 
 fn corrupted(_: CorruptHll) -> Error {
     Error::Fixed("INVALIDOBJ Corrupted HLL object detected")

@@ -11,7 +11,7 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::core::spec::handling::{GatewayRule, SlotMerge, TransferRule};
 use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, OW, RM, RO, RW, UPDATE};
-use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::growth;
 use larder_base::num::parse_i64;
 use larder_config::Config;
@@ -24,46 +24,32 @@ use larder_store::key::Key;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("del", del)
-        .arity(-2)
+    counter("del", del)
         .flags(WRITE)
-        .keys(&[KeySpec::range(1, -1, 1).flags(RM | DELETE)])
-        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
+        .keys(DELETED_KEYS)
         .idempotent()
-        .group(CommandGroup::Generic)
         .since("1.0.0")
-        .gateway(GatewayRule::EachSlot(SlotMerge::Sum))
-        .complexity("O(N) where N is the number of keys.")
         .summary("Deletes keys and returns how many existed.")
-        .args(&[Arg::key("key", 0).multiple()])
-        .reply(Schema::Integer)
         .finish(),
-    Spec::new("unlink", del)
-        .arity(-2)
+    counter("unlink", del)
         .flags(WRITE | FAST)
-        .keys(&[KeySpec::range(1, -1, 1).flags(RM | DELETE)])
-        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
+        .keys(DELETED_KEYS)
         .idempotent()
-        .group(CommandGroup::Generic)
         .since("4.0.0")
-        .gateway(GatewayRule::EachSlot(SlotMerge::Sum))
-        .complexity("O(N) where N is the number of keys.")
         .summary("Deletes keys and frees their memory in the background.")
-        .args(&[Arg::key("key", 0).multiple()])
-        .reply(Schema::Integer)
         .finish(),
-    counter(
-        "exists",
-        exists,
-        "1.0.0",
-        "Returns how many of the given keys exist. A repeated key counts each time.",
-    ),
-    counter(
-        "touch",
-        touch,
-        "3.2.1",
-        "Updates the last access time of keys and returns how many exist.",
-    ),
+    counter("exists", exists)
+        .flags(READONLY | FAST)
+        .keys(COUNTED_KEYS)
+        .since("1.0.0")
+        .summary("Returns how many of the given keys exist. A repeated key counts each time.")
+        .finish(),
+    counter("touch", touch)
+        .flags(READONLY | FAST)
+        .keys(COUNTED_KEYS)
+        .since("3.2.1")
+        .summary("Updates the last access time of keys and returns how many exist.")
+        .finish(),
     Spec::new("type", type_of)
         .arity(2)
         .flags(READONLY | FAST)
@@ -145,29 +131,19 @@ const COPY_KEYS: &[KeySpec] = &[
     KeySpec::at(1).flags(RO | ACCESS),
     KeySpec::at(2).flags(OW | UPDATE),
 ];
+const DELETED_KEYS: &[KeySpec] = &[KeySpec::range(1, -1, 1).flags(RM | DELETE)];
 const COUNTED_KEYS: &[KeySpec] = &[KeySpec::range(1, -1, 1).flags(RO)];
-const COUNTED_TIPS: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];
-const COUNTED_ARGS: &[Arg] = &[Arg::key("key", 0).multiple()];
 
-const fn counter(
-    name: &'static str,
-    handler: Handler,
-    since: &'static str,
-    summary: &'static str,
-) -> Spec {
+/// Starts the row of a command on keys of any slots that returns how many of them it has found.
+const fn counter(name: &'static str, handler: Handler) -> SpecBuilder {
     Spec::new(name, handler)
         .arity(-2)
-        .flags(READONLY | FAST)
-        .keys(COUNTED_KEYS)
-        .tips(COUNTED_TIPS)
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .group(CommandGroup::Generic)
-        .since(since)
         .gateway(GatewayRule::EachSlot(SlotMerge::Sum))
         .complexity("O(N) where N is the number of keys.")
-        .summary(summary)
-        .args(COUNTED_ARGS)
+        .args(const { &[Arg::key("key", 0).multiple()] })
         .reply(Schema::Integer)
-        .finish()
 }
 
 fn del(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

@@ -9,7 +9,7 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{KeySpec, RO};
-use crate::core::spec::{CommandGroup, Handler, Spec, category};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::data::string::{string_bytes, string_length};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
@@ -28,34 +28,28 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::container("object", SUBCOMMANDS)
     .finish()];
 
 const SUBCOMMANDS: &[Spec] = &[
-    row(
-        "encoding",
-        encoding,
-        "2.2.3",
-        "Returns the internal encoding of a value.",
-        Schema::BulkOrNull,
-    ),
-    row(
-        "freq",
-        freq,
-        "4.0.0",
-        "Returns the access frequency of a key, from 0 to 3. Needs an LFU policy.",
-        Schema::OneOf(NUMBER),
-    ),
-    row(
-        "idletime",
-        idletime,
-        "2.2.3",
-        "Returns the seconds since the last access to a key. Needs a policy other than LFU.",
-        Schema::OneOf(NUMBER),
-    ),
-    row(
-        "refcount",
-        refcount,
-        "2.2.3",
-        "Returns the number of references to a value: always 1.",
-        Schema::OneOf(NUMBER),
-    ),
+    row("encoding", encoding)
+        .since("2.2.3")
+        .summary("Returns the internal encoding of a value.")
+        .reply(Schema::BulkOrNull)
+        .finish(),
+    row("freq", freq)
+        .since("4.0.0")
+        .summary("Returns the access frequency of a key, from 0 to 3. Needs an LFU policy.")
+        .reply(Schema::OneOf(NUMBER))
+        .finish(),
+    row("idletime", idletime)
+        .since("2.2.3")
+        .summary(
+            "Returns the seconds since the last access to a key. Needs a policy other than LFU.",
+        )
+        .reply(Schema::OneOf(NUMBER))
+        .finish(),
+    row("refcount", refcount)
+        .since("2.2.3")
+        .summary("Returns the number of references to a value: always 1.")
+        .reply(Schema::OneOf(NUMBER))
+        .finish(),
     help_row("6.2.0", CommandGroup::Generic, category::KEYSPACE),
 ];
 
@@ -68,25 +62,16 @@ pub(crate) const EMBSTR_MAX_BYTES: usize = 44;
 /// Longest decimal form of an integer.
 const INTEGER_MAX_BYTES: usize = 20;
 
-const fn row(
-    name: &'static str,
-    handler: Handler,
-    since: &'static str,
-    summary: &'static str,
-    schema: Schema,
-) -> Spec {
+/// Starts the row of a subcommand on a key.
+const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
     Spec::new(name, handler)
         .arity(3)
         .flags(READONLY)
         .keys(KEY)
         .tips(TIPS)
         .group(CommandGroup::Generic)
-        .since(since)
         .complexity("O(1).")
-        .summary(summary)
         .args(ARGS)
-        .reply(schema)
-        .finish()
 }
 
 /// Replies with a number about the entry, or with null without the key.

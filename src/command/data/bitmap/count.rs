@@ -7,7 +7,7 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{ACCESS, RO};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::access::KEY;
 use crate::data::string::{get_string, string_bytes};
 use larder_base::num::parse_i64;
@@ -17,29 +17,17 @@ use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("bitcount", bitcount)
+    range_row("bitcount", bitcount)
         .arity(-2)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::Bitmap)
         .since("2.6.0")
-        .complexity("O(N) where N is the number of bytes read.")
         .summary("Counts the set bits in a string, or in a range of it.")
-        .history(&[("7.0.0", "Added the `BYTE` and `BIT` options.")])
         .args(&[Arg::key("key", 0), RANGE])
-        .reply(Schema::Integer)
         .finish(),
-    Spec::new("bitpos", bitpos)
+    range_row("bitpos", bitpos)
         .arity(-3)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::Bitmap)
         .since("2.8.7")
-        .complexity("O(N) where N is the number of bytes read.")
         .summary("Finds the first set or clear bit in a string, or in a range of it.")
-        .history(&[("7.0.0", "Added the `BYTE` and `BIT` options.")])
         .args(&[Arg::key("key", 0), Arg::integer("bit"), RANGE])
-        .reply(Schema::Integer)
         .finish(),
 ];
 
@@ -57,6 +45,17 @@ const UNIT: Arg = Arg::one_of(
 )
 .optional()
 .since("7.0.0");
+
+/// Starts the row of a command that reads a range of bits.
+const fn range_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler)
+        .flags(READONLY)
+        .keys(const { &[KEY.flags(RO | ACCESS)] })
+        .group(CommandGroup::Bitmap)
+        .complexity("O(N) where N is the number of bytes read.")
+        .history(&[("7.0.0", "Added the `BYTE` and `BIT` options.")])
+        .reply(Schema::Integer)
+}
 
 /// The unit of a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{ACCESS, RO};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::access::KEY;
 use crate::data::geo::geohash;
 use crate::data::geo::{UNITS, parse_unit, point_of, write_length, write_point};
@@ -15,12 +15,8 @@ use larder_store::value::zset::SortedSet;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("geodist", geodist)
+    reader("geodist", geodist)
         .arity(-4)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::Geo)
-        .since("3.2.0")
         .complexity("O(1).")
         .summary("Returns the distance between two members of a geospatial index.")
         .args(&[
@@ -31,12 +27,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ])
         .reply(Schema::BulkOrNull)
         .finish(),
-    Spec::new("geohash", geohash)
+    reader("geohash", geohash)
         .arity(-2)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::Geo)
-        .since("3.2.0")
         .complexity("O(N) where N is the number of members requested.")
         .summary("Returns members of a geospatial index as geohash strings.")
         .args(&[
@@ -45,12 +37,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ])
         .reply(Schema::Array(&Schema::BulkOrNull))
         .finish(),
-    Spec::new("geopos", geopos)
+    reader("geopos", geopos)
         .arity(-2)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::Geo)
-        .since("3.2.0")
         .complexity("O(N) where N is the number of members requested.")
         .summary("Returns the longitude and latitude of members of a geospatial index.")
         .args(&[
@@ -63,6 +51,15 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ])))
         .finish(),
 ];
+
+/// Starts the row of a command that reads members.
+const fn reader(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler)
+        .flags(READONLY)
+        .keys(const { &[KEY.flags(RO | ACCESS)] })
+        .group(CommandGroup::Geo)
+        .since("3.2.0")
+}
 
 fn geodist(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let unit = match args.len() {

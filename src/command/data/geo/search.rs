@@ -11,9 +11,9 @@ use crate::core::options::Options;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, OW, RO, UPDATE};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::access::KEY;
-use crate::data::elements::write_element;
+use crate::data::elements::{ORDER, write_element};
 use crate::data::geo::geohash::{self, GeoPoint};
 use crate::data::geo::{
     UNIT, hash_of, parse_point, parse_unit, point_of, write_length, write_point,
@@ -29,17 +29,12 @@ use larder_store::value::zset::{ScoreBound, ScoreRange, SortedSet, SortedSetRef}
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("geosearch", geosearch)
+    reader("geosearch", geosearch)
         .arity(-7)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::Geo)
         .since("6.2.0")
-        .complexity(COMPLEXITY)
         .summary("Returns the members of a geospatial index within a circle or a box.")
         .history(&[("7.0.0", "Unit names became case-insensitive.")])
         .args(&[Arg::key("key", 0), FROM, BY, ORDER, COUNT, WITHCOORD, WITHDIST, WITHHASH])
-        .reply(FOUND)
         .finish(),
     Spec::new("geosearchstore", geosearchstore)
         .arity(-8)
@@ -63,20 +58,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("georadius", georadius)
+    radius_writer("georadius", georadius)
         .arity(-6)
-        .flags(WRITE | DENYOOM)
         .keys(&[KEY.flags(RO | ACCESS), destination_key("STORE", 6), destination_key("STOREDIST", 6)])
-        .key_finder(radius_keys)
-        .group(CommandGroup::Geo)
-        .since("3.2.0")
         .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument")
-        .complexity(COMPLEXITY)
         .summary("Returns or stores the members within a distance from a point.")
-        .history(&[
-            ("6.2.0", "Added the `ANY` option of `COUNT`."),
-            ("7.0.0", "Unit names became case-insensitive."),
-        ])
         .args(&[
             Arg::key("key", 0),
             Arg::double("longitude"),
@@ -91,16 +77,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::key("storekey", 1).display("key").token("STORE").optional(),
             Arg::key("storedistkey", 2).display("key").token("STOREDIST").optional(),
         ])
-        .reply(FOUND_OR_STORED)
         .finish(),
-    Spec::new("georadius_ro", georadius_ro)
+    reader("georadius_ro", georadius_ro)
         .arity(-6)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::Geo)
         .since("3.2.10")
         .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument")
-        .complexity(COMPLEXITY)
         .summary("Returns the members within a distance from a point.")
         .history(&[("6.2.0", "Added the `ANY` option of `COUNT`.")])
         .args(&[
@@ -115,25 +96,15 @@ pub(crate) const COMMANDS: &[Spec] = &[
             COUNT,
             ORDER,
         ])
-        .reply(FOUND)
         .finish(),
-    Spec::new("georadiusbymember", georadiusbymember)
+    radius_writer("georadiusbymember", georadiusbymember)
         .arity(-5)
-        .flags(WRITE | DENYOOM)
         .keys(&[KEY.flags(RO | ACCESS), destination_key("STORE", 5), destination_key("STOREDIST", 5)])
-        .key_finder(radius_keys)
-        .group(CommandGroup::Geo)
-        .since("3.2.0")
         .deprecated(
             "6.2.0",
             "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
         )
-        .complexity(COMPLEXITY)
         .summary("Returns or stores the members within a distance from another member.")
-        .history(&[
-            ("6.2.0", "Added the `ANY` option of `COUNT`."),
-            ("7.0.0", "Unit names became case-insensitive."),
-        ])
         .args(&[
             Arg::key("key", 0),
             Arg::string("member"),
@@ -147,16 +118,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::key("storekey", 1).display("key").token("STORE").optional(),
             Arg::key("storedistkey", 2).display("key").token("STOREDIST").optional(),
         ])
-        .reply(FOUND_OR_STORED)
         .finish(),
-    Spec::new("georadiusbymember_ro", georadiusbymember_ro)
+    reader("georadiusbymember_ro", georadiusbymember_ro)
         .arity(-5)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::Geo)
         .since("3.2.10")
         .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments")
-        .complexity(COMPLEXITY)
         .summary("Returns the members within a distance from another member.")
         .args(&[
             Arg::key("key", 0),
@@ -169,7 +135,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
             COUNT,
             ORDER,
         ])
-        .reply(FOUND)
         .finish(),
 ];
 
@@ -199,11 +164,6 @@ const BY: Arg = Arg::one_of(
         ),
     ],
 );
-const ORDER: Arg = Arg::one_of(
-    "order",
-    &[Arg::flag("asc", "ASC"), Arg::flag("desc", "DESC")],
-)
-.optional();
 const COUNT: Arg = Arg::block(
     "count-block",
     &[
@@ -225,6 +185,31 @@ const FOUND: Schema = Schema::OneOf(&[
     ]))),
 ]);
 const FOUND_OR_STORED: Schema = Schema::OneOf(&[FOUND, Schema::Integer]);
+
+/// Starts the row of a search that cannot store its result.
+const fn reader(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler)
+        .flags(READONLY)
+        .keys(const { &[KEY.flags(RO | ACCESS)] })
+        .group(CommandGroup::Geo)
+        .complexity(COMPLEXITY)
+        .reply(FOUND)
+}
+
+/// Starts the row of a search by radius that may store its result.
+const fn radius_writer(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler)
+        .flags(WRITE | DENYOOM)
+        .key_finder(radius_keys)
+        .group(CommandGroup::Geo)
+        .since("3.2.0")
+        .complexity(COMPLEXITY)
+        .history(&[
+            ("6.2.0", "Added the `ANY` option of `COUNT`."),
+            ("7.0.0", "Unit names became case-insensitive."),
+        ])
+        .reply(FOUND_OR_STORED)
+}
 
 const fn destination_key(word: &'static str, start_from: i32) -> KeySpec {
     KeySpec::keyword(word, start_from)

@@ -12,12 +12,13 @@ use smallvec::SmallVec;
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
-use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
 use crate::data::access::CreateMissing;
 use crate::data::expire::{ExpireCondition, ExpiryUnit, FIELD_CONDITION};
 use crate::data::hash::options::{FieldList, FieldOptions, unknown_option};
 use crate::data::hash::{
-    CHANGED_KEY, FIELDS, KEY_AND_FIELDS, edit_hash, parse_expires_at_ms, parse_fields, require_hash,
+    CHANGED_KEY, FIELDS, KEY_AND_FIELDS, edit_hash, hash_row, parse_expires_at_ms, parse_fields,
+    require_hash,
 };
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -28,55 +29,46 @@ use larder_store::value::hash::Hash;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    setter(
-        "hexpire",
-        hexpire,
-        "Sets the time to live of hash fields in seconds.",
-        &[
+    setter("hexpire", hexpire)
+        .summary("Sets the time to live of hash fields in seconds.")
+        .args(&[
             Arg::key("key", 0),
             Arg::integer("seconds"),
             FIELD_CONDITION,
             FIELDS,
-        ],
-    ),
-    setter(
-        "hpexpire",
-        hpexpire,
-        "Sets the time to live of hash fields in milliseconds.",
-        &[
+        ])
+        .finish(),
+    setter("hpexpire", hpexpire)
+        .summary("Sets the time to live of hash fields in milliseconds.")
+        .args(&[
             Arg::key("key", 0),
             Arg::integer("milliseconds"),
             FIELD_CONDITION,
             FIELDS,
-        ],
-    ),
-    setter(
-        "hexpireat",
-        hexpireat,
-        "Sets the expiration of hash fields as a Unix timestamp in seconds.",
-        &[
+        ])
+        .finish(),
+    setter("hexpireat", hexpireat)
+        .summary("Sets the expiration of hash fields as a Unix timestamp in seconds.")
+        .args(&[
             Arg::key("key", 0),
             Arg::unix_time("unix-time-seconds"),
             FIELD_CONDITION,
             FIELDS,
-        ],
-    ),
-    setter(
-        "hpexpireat",
-        hpexpireat,
-        "Sets the expiration of hash fields as a Unix timestamp in milliseconds.",
-        &[
+        ])
+        .finish(),
+    setter("hpexpireat", hpexpireat)
+        .summary("Sets the expiration of hash fields as a Unix timestamp in milliseconds.")
+        .args(&[
             Arg::key("key", 0),
             Arg::unix_time("unix-time-milliseconds"),
             FIELD_CONDITION,
             FIELDS,
-        ],
-    ),
-    Spec::new("hpersist", hpersist)
+        ])
+        .finish(),
+    hash_row("hpersist", hpersist)
         .arity(-5)
         .flags(WRITE | FAST)
         .keys(CHANGED_KEY)
-        .group(CommandGroup::Hash)
         .since("7.4.0")
         .complexity("O(N) where N is the number of fields.")
         .summary("Removes the expiration of hash fields.")
@@ -85,23 +77,15 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .finish(),
 ];
 
-const fn setter(
-    name: &'static str,
-    handler: Handler,
-    summary: &'static str,
-    args: &'static [Arg],
-) -> Spec {
-    Spec::new(name, handler)
+/// Starts the row of a command that sets the expiration of fields.
+const fn setter(name: &'static str, handler: Handler) -> SpecBuilder {
+    hash_row(name, handler)
         .arity(-6)
         .flags(WRITE | DENYOOM | FAST)
         .keys(CHANGED_KEY)
-        .group(CommandGroup::Hash)
         .since("7.4.0")
         .complexity("O(N) where N is the number of fields.")
-        .summary(summary)
-        .args(args)
         .reply(Schema::Array(&Schema::Integer))
-        .finish()
 }
 
 type FieldResults = SmallVec<[i64; 16]>;

@@ -1,17 +1,17 @@
 //! HGETEX and HSETEX: read or set hash fields together with their expiration.
 
 use crate::core::context::Cx;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, RW, UPDATE};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
 use crate::data::elements::write_element_or_null;
 use crate::data::expire::{ExpiryUnit, GETEX_EXPIRATION};
 use crate::data::hash::options::{FieldList, FieldOptions, unknown_option};
 use crate::data::hash::write::take_fields;
 use crate::data::hash::{
-    FIELDS, edit_hash, edit_replying, parse_expires_at_ms, require_hash, write_nulls,
+    FIELDS, edit_hash, edit_replying, hash_row, parse_expires_at_ms, require_hash, write_nulls,
 };
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -24,22 +24,20 @@ use larder_store::value::hash::Hash;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("hgetex", hgetex)
+    hash_row("hgetex", hgetex)
         .arity(-5)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE).notes("The command may change the expiration of fields.")])
-        .group(CommandGroup::Hash)
         .since("8.0.0")
         .complexity("O(N) where N is the number of fields.")
         .summary("Returns the values of hash fields, and optionally sets or removes their expiration.")
         .args(&[Arg::key("key", 0), Arg::one_of("expiration", GETEX_EXPIRATION).optional(), FIELDS])
         .reply(Schema::Array(&Schema::BulkOrNull))
         .finish(),
-    Spec::new("hsetex", hsetex)
+    hash_row("hsetex", hsetex)
         .arity(-6)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | UPDATE)])
-        .group(CommandGroup::Hash)
         .since("8.0.0")
         .complexity("O(N) where N is the number of fields.")
         .summary(

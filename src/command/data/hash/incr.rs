@@ -1,12 +1,12 @@
 //! HINCRBY and HINCRBYFLOAT: numbers are stored as text. A field keeps its expiration time.
 
 use crate::core::context::Cx;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, RW, UPDATE};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
-use crate::data::hash::edit_hash;
+use crate::data::hash::{edit_hash, hash_row};
 use larder_base::num::long_double::{self, DecimalAddError, ParsedDecimal, add_decimals};
 use larder_base::num::{IntegerText, parse_i64};
 use larder_hub::pubsub::keyspace_events::EventClass;
@@ -18,11 +18,10 @@ use larder_store::db::collections::EditOutcome;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("hincrby", hincrby)
+    hash_row("hincrby", hincrby)
         .arity(4)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .group(CommandGroup::Hash)
         .since("2.0.0")
         .complexity("O(1).")
         .summary("Increments the integer in a hash field. A missing field counts as 0.")
@@ -33,11 +32,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("hincrbyfloat", hincrbyfloat)
+    hash_row("hincrbyfloat", hincrbyfloat)
         .arity(4)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .group(CommandGroup::Hash)
         .since("2.6.0")
         .complexity("O(1).")
         .summary(

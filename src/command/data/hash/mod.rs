@@ -14,6 +14,7 @@
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::key_spec::{ACCESS, KeySpec, RO, RW, UPDATE};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::access::{CreateMissing, KEY, edit_error};
 use crate::data::expire::ExpiryUnit;
 use crate::data::growth;
@@ -56,6 +57,11 @@ const FIELDS: Arg = Arg::block(
     &[Arg::integer("numfields"), Arg::string("field").multiple()],
 )
 .token("FIELDS");
+
+/// Starts the row of a command on hashes.
+const fn hash_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler).group(CommandGroup::Hash)
+}
 
 /// Returns the fields of `FIELDS numfields field [field …]`, which follows the key and ends the
 /// request.

@@ -1,14 +1,14 @@
 //! HRANDFIELD and HSCAN: random fields, and iteration.
 
 use crate::core::context::Cx;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::elements::{
     RandomCount, ScanOptions, scan_position, write_element, write_element_or_null, write_header,
     write_repeated, write_scan,
 };
-use crate::data::hash::READ_KEY;
+use crate::data::hash::{READ_KEY, hash_row};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
@@ -19,12 +19,11 @@ use larder_store::value::listpack::Element;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("hrandfield", hrandfield)
+    hash_row("hrandfield", hrandfield)
         .arity(-2)
         .flags(READONLY)
         .keys(READ_KEY)
         .tips(&["nondeterministic_output"])
-        .group(CommandGroup::Hash)
         .since("6.2.0")
         .complexity("O(N) where N is the number of fields returned.")
         .summary("Returns random fields of a hash, optionally with their values.")
@@ -45,12 +44,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Bulk])),
         ]))
         .finish(),
-    Spec::new("hscan", hscan)
+    hash_row("hscan", hscan)
         .arity(-3)
         .flags(READONLY)
         .keys(READ_KEY)
         .tips(&["nondeterministic_output"])
-        .group(CommandGroup::Hash)
         .since("2.8.0")
         .complexity("O(1) for each call, and O(N) for a complete iteration over N fields.")
         .summary("Iterates over the fields and values of a hash.")

@@ -3,9 +3,9 @@
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, READONLY};
-use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
 use crate::data::elements::{write_element, write_element_or_null};
-use crate::data::hash::{INSPECTED_KEY, KEY_AND_FIELD, KEY_ONLY, READ_KEY};
+use crate::data::hash::{INSPECTED_KEY, KEY_AND_FIELD, KEY_ONLY, READ_KEY, hash_row};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
@@ -13,112 +13,83 @@ use larder_store::db::PlainHash;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("hget", hget)
+    hash_row("hget", hget)
         .arity(3)
         .flags(READONLY | FAST)
         .keys(READ_KEY)
         .shares_locks()
-        .group(CommandGroup::Hash)
         .since("2.0.0")
         .complexity("O(1).")
         .summary("Returns the value of a hash field.")
         .args(KEY_AND_FIELD)
         .reply(Schema::BulkOrNull)
         .finish(),
-    Spec::new("hmget", hmget)
+    hash_row("hmget", hmget)
         .arity(-3)
         .flags(READONLY | FAST)
         .keys(READ_KEY)
         .shares_locks()
-        .group(CommandGroup::Hash)
         .since("2.0.0")
         .complexity("O(N) where N is the number of fields requested.")
         .summary("Returns the values of hash fields, null for each missing one.")
         .args(&[Arg::key("key", 0), Arg::string("field").multiple()])
         .reply(Schema::Array(&Schema::BulkOrNull))
         .finish(),
-    whole_hash_spec(
-        "hgetall",
-        hgetall,
-        "Returns all fields and values of a hash.",
-        Schema::Map(&Schema::Bulk, &Schema::Bulk),
-    ),
-    whole_hash_spec(
-        "hkeys",
-        hkeys,
-        "Returns all fields of a hash.",
-        Schema::Array(&Schema::Bulk),
-    ),
-    whole_hash_spec(
-        "hvals",
-        hvals,
-        "Returns all values of a hash.",
-        Schema::Array(&Schema::Bulk),
-    ),
-    Spec::new("hlen", hlen)
+    whole_hash_row("hgetall", hgetall)
+        .summary("Returns all fields and values of a hash.")
+        .reply(Schema::Map(&Schema::Bulk, &Schema::Bulk))
+        .finish(),
+    whole_hash_row("hkeys", hkeys)
+        .summary("Returns all fields of a hash.")
+        .reply(Schema::Array(&Schema::Bulk))
+        .finish(),
+    whole_hash_row("hvals", hvals)
+        .summary("Returns all values of a hash.")
+        .reply(Schema::Array(&Schema::Bulk))
+        .finish(),
+    hash_row("hlen", hlen)
         .arity(2)
         .flags(READONLY | FAST)
         .keys(INSPECTED_KEY)
         .shares_locks()
-        .group(CommandGroup::Hash)
         .since("2.0.0")
         .complexity("O(1), or O(N) with N expired fields that are not yet removed.")
         .summary("Returns the number of fields in a hash.")
         .args(KEY_ONLY)
         .reply(Schema::Integer)
         .finish(),
-    field_spec(
-        "hexists",
-        hexists,
-        "2.0.0",
-        "Returns whether a field exists in a hash.",
-    ),
-    field_spec(
-        "hstrlen",
-        hstrlen,
-        "3.2.0",
-        "Returns the length of a field's value in bytes, or 0 without the field.",
-    ),
+    field_row("hexists", hexists)
+        .since("2.0.0")
+        .summary("Returns whether a field exists in a hash.")
+        .finish(),
+    field_row("hstrlen", hstrlen)
+        .since("3.2.0")
+        .summary("Returns the length of a field's value in bytes, or 0 without the field.")
+        .finish(),
 ];
 
-const fn whole_hash_spec(
-    name: &'static str,
-    handler: Handler,
-    summary: &'static str,
-    reply: Schema,
-) -> Spec {
-    Spec::new(name, handler)
+/// Starts the row of a command that reads all fields.
+const fn whole_hash_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    hash_row(name, handler)
         .arity(2)
         .flags(READONLY)
         .keys(READ_KEY)
         .tips(&["nondeterministic_output_order"])
         .shares_locks()
-        .group(CommandGroup::Hash)
         .since("2.0.0")
         .complexity("O(N) where N is the number of fields.")
-        .summary(summary)
         .args(KEY_ONLY)
-        .reply(reply)
-        .finish()
 }
 
-const fn field_spec(
-    name: &'static str,
-    handler: Handler,
-    since: &'static str,
-    summary: &'static str,
-) -> Spec {
-    Spec::new(name, handler)
+/// Starts the row of a command that returns a number about one field.
+const fn field_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    hash_row(name, handler)
         .arity(3)
         .flags(READONLY | FAST)
         .keys(INSPECTED_KEY)
-        .group(CommandGroup::Hash)
-        .since(since)
         .complexity("O(1).")
-        .summary(summary)
         .args(KEY_AND_FIELD)
         .reply(Schema::Integer)
-        .finish()
 }
 
 fn hget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

@@ -4,8 +4,8 @@
 
 use crate::core::context::Cx;
 use crate::core::spec::flags::{FAST, READONLY};
-use crate::core::spec::{CommandGroup, Handler, Spec};
-use crate::data::hash::{KEY_AND_FIELDS, READ_KEY, parse_fields};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
+use crate::data::hash::{KEY_AND_FIELDS, READ_KEY, hash_row, parse_fields};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
@@ -13,42 +13,32 @@ use larder_store::db::PlainHash;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    getter(
-        "httl",
-        httl,
-        "Returns the time to live of hash fields in seconds.",
-    ),
-    getter(
-        "hpttl",
-        hpttl,
-        "Returns the time to live of hash fields in milliseconds.",
-    ),
-    getter(
-        "hexpiretime",
-        hexpiretime,
-        "Returns the expiration of hash fields as Unix timestamps in seconds.",
-    ),
-    getter(
-        "hpexpiretime",
-        hpexpiretime,
-        "Returns the expiration of hash fields as Unix timestamps in milliseconds.",
-    ),
+    getter("httl", httl)
+        .summary("Returns the time to live of hash fields in seconds.")
+        .finish(),
+    getter("hpttl", hpttl)
+        .summary("Returns the time to live of hash fields in milliseconds.")
+        .finish(),
+    getter("hexpiretime", hexpiretime)
+        .summary("Returns the expiration of hash fields as Unix timestamps in seconds.")
+        .finish(),
+    getter("hpexpiretime", hpexpiretime)
+        .summary("Returns the expiration of hash fields as Unix timestamps in milliseconds.")
+        .finish(),
 ];
 
 const INTEGERS: Schema = Schema::Array(&Schema::Integer);
 
-const fn getter(name: &'static str, handler: Handler, summary: &'static str) -> Spec {
-    Spec::new(name, handler)
+/// Starts the row of a command that returns the expiration of fields.
+const fn getter(name: &'static str, handler: Handler) -> SpecBuilder {
+    hash_row(name, handler)
         .arity(-5)
         .flags(READONLY | FAST)
         .keys(READ_KEY)
-        .group(CommandGroup::Hash)
         .since("7.4.0")
         .complexity("O(N) where N is the number of fields.")
-        .summary(summary)
         .args(KEY_AND_FIELDS)
         .reply(INTEGERS)
-        .finish()
 }
 
 /// As in Redis, seconds are rounded up.

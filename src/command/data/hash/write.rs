@@ -4,11 +4,12 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, RW};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
 use crate::data::access::{CreateMissing, KEY};
 use crate::data::elements::write_element_or_null;
 use crate::data::hash::{
-    CHANGED_KEY, KEY_AND_FIELDS, edit_hash, edit_replying, parse_fields, require_hash, write_nulls,
+    CHANGED_KEY, KEY_AND_FIELDS, edit_hash, edit_replying, hash_row, parse_fields, require_hash,
+    write_nulls,
 };
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -20,46 +21,32 @@ use larder_store::key::Key;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("hset", hset)
-        .arity(-4)
-        .flags(WRITE | DENYOOM | FAST)
-        .keys(CHANGED_KEY)
-        .group(CommandGroup::Hash)
-        .since("2.0.0")
+    setter("hset", hset)
         .complexity("O(1) for each field.")
         .summary("Sets the values of hash fields and returns the number of new fields.")
         .history(&[("4.0.0", "Added support for several fields.")])
-        .args(PAIRS)
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("hmset", hmset)
-        .arity(-4)
-        .flags(WRITE | DENYOOM | FAST)
-        .keys(CHANGED_KEY)
-        .group(CommandGroup::Hash)
-        .since("2.0.0")
+    setter("hmset", hmset)
         .complexity("O(N) where N is the number of fields set.")
         .summary("Sets the values of hash fields.")
         .deprecated("4.0.0", "`HSET` with multiple field-value pairs")
-        .args(PAIRS)
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("hsetnx", hsetnx)
+    hash_row("hsetnx", hsetnx)
         .arity(4)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | INSERT)])
-        .group(CommandGroup::Hash)
         .since("2.0.0")
         .complexity("O(1).")
         .summary("Sets the value of a hash field only if the field does not exist.")
         .args(&[Arg::key("key", 0), Arg::string("field"), Arg::string("value")])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("hdel", hdel)
+    hash_row("hdel", hdel)
         .arity(-3)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | DELETE)])
-        .group(CommandGroup::Hash)
         .since("2.0.0")
         .complexity("O(N) where N is the number of fields to be removed.")
         .summary("Deletes hash fields and returns how many existed. Deletes the hash with its last field.")
@@ -67,11 +54,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .args(&[Arg::key("key", 0), Arg::string("field").multiple()])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("hgetdel", hgetdel)
+    hash_row("hgetdel", hgetdel)
         .arity(-5)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | ACCESS | DELETE)])
-        .group(CommandGroup::Hash)
         .since("8.0.0")
         .complexity("O(N) where N is the number of fields.")
         .summary(
@@ -86,6 +72,16 @@ const PAIRS: &[Arg] = &[
     Arg::key("key", 0),
     Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
 ];
+
+/// Starts the row of HSET or HMSET.
+const fn setter(name: &'static str, handler: Handler) -> SpecBuilder {
+    hash_row(name, handler)
+        .arity(-4)
+        .flags(WRITE | DENYOOM | FAST)
+        .keys(CHANGED_KEY)
+        .since("2.0.0")
+        .args(PAIRS)
+}
 
 fn hset(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let added = set_fields(cx, args, "hset")?;

@@ -6,11 +6,11 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{BLOCKING, DENYOOM, WRITE};
 use crate::core::spec::handling::{PopRule, TimeoutArg};
 use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
-use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
 use crate::data::elements::{MultiPop, block};
 use crate::data::list::lmove::{KEYS as SHIFT_KEYS, move_element};
 use crate::data::list::pop::{KEY_AND_ELEMENTS, pop_first_available};
-use crate::data::list::{END_NAMES, ENDS, parse_end, pop_elements};
+use crate::data::list::{END_NAMES, ENDS, list_row, parse_end, pop_elements};
 use crate::dispatch::block_client;
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::Args;
@@ -21,23 +21,18 @@ use smallvec::SmallVec;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    row(
-        "blpop",
-        blpop,
-        PopRule::Left,
-        "Pops the first element of the first non-empty list, blocking if all are empty.",
-    ),
-    row(
-        "brpop",
-        brpop,
-        PopRule::Right,
-        "Pops the last element of the first non-empty list, blocking if all are empty.",
-    ),
-    Spec::new("blmpop", blmpop)
+    pop_row("blpop", blpop)
+        .pops(PopRule::Left)
+        .summary("Pops the first element of the first non-empty list, blocking if all are empty.")
+        .finish(),
+    pop_row("brpop", brpop)
+        .pops(PopRule::Right)
+        .summary("Pops the last element of the first non-empty list, blocking if all are empty.")
+        .finish(),
+    list_row("blmpop", blmpop)
         .arity(-5)
         .flags(WRITE | BLOCKING)
         .keys(&[KeySpec::key_num(2, 0, 1, 1).flags(RW | ACCESS | DELETE)])
-        .group(CommandGroup::List)
         .since("7.0.0")
         .blocking(WaitKind::List, TimeoutArg::First)
         .pops(PopRule::NamedEnd)
@@ -52,15 +47,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ])
         .reply(KEY_AND_ELEMENTS)
         .finish(),
-    Spec::new("blmove", blmove)
+    move_row("blmove", blmove)
         .arity(6)
-        .flags(WRITE | DENYOOM | BLOCKING)
-        .keys(SHIFT_KEYS)
-        .group(CommandGroup::List)
         .since("6.2.0")
-        .blocking(WaitKind::List, TimeoutArg::Last)
-        .pops(PopRule::Move)
-        .complexity("O(1).")
         .summary("Moves an element from one list to another and returns it, blocking if the source is empty.")
         .args(&[
             Arg::key("source", 0),
@@ -69,22 +58,14 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Arg::one_of("whereto", ENDS),
             Arg::double("timeout"),
         ])
-        .reply(Schema::BulkOrNull)
         .finish(),
-    Spec::new("brpoplpush", brpoplpush)
+    move_row("brpoplpush", brpoplpush)
         .arity(4)
-        .flags(WRITE | DENYOOM | BLOCKING)
-        .keys(SHIFT_KEYS)
-        .group(CommandGroup::List)
         .since("2.2.0")
-        .blocking(WaitKind::List, TimeoutArg::Last)
-        .pops(PopRule::Move)
-        .complexity("O(1).")
         .summary("Moves the last element of a list to the head of another, blocking if there is none.")
         .history(HISTORY)
         .deprecated("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")
         .args(&[Arg::key("source", 0), Arg::key("destination", 1), Arg::double("timeout")])
-        .reply(Schema::BulkOrNull)
         .finish(),
 ];
 
@@ -96,21 +77,29 @@ const KEYS: &[KeySpec] = &[KeySpec::range(1, -2, 1).flags(RW | ACCESS | DELETE)]
 const ARGS: &[Arg] = &[Arg::key("key", 0).multiple(), Arg::double("timeout")];
 const REPLY: Schema = Schema::OneOf(&[Schema::Null, Schema::Tuple(&[Schema::Bulk, Schema::Bulk])]);
 
-const fn row(name: &'static str, handler: Handler, end: PopRule, summary: &'static str) -> Spec {
-    Spec::new(name, handler)
+/// Starts the row of BLPOP or BRPOP.
+const fn pop_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    list_row(name, handler)
         .arity(-3)
         .flags(WRITE | BLOCKING)
         .keys(KEYS)
-        .group(CommandGroup::List)
         .since("2.0.0")
         .blocking(WaitKind::List, TimeoutArg::Last)
-        .pops(end)
         .complexity("O(N) where N is the number of keys.")
-        .summary(summary)
         .history(HISTORY)
         .args(ARGS)
         .reply(REPLY)
-        .finish()
+}
+
+/// Starts the row of BLMOVE or BRPOPLPUSH.
+const fn move_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    list_row(name, handler)
+        .flags(WRITE | DENYOOM | BLOCKING)
+        .keys(SHIFT_KEYS)
+        .blocking(WaitKind::List, TimeoutArg::Last)
+        .pops(PopRule::Move)
+        .complexity("O(1).")
+        .reply(Schema::BulkOrNull)
 }
 
 fn blpop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

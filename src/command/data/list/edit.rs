@@ -1,12 +1,13 @@
 //! LSET, LINSERT, LREM and LTRIM: commands that change a list at any position.
 
 use crate::core::context::Cx;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, WRITE};
 use crate::core::spec::key_spec::{DELETE, INSERT, RW, UPDATE};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
 use crate::data::elements::resolve_range;
+use crate::data::list::list_row;
 use crate::data::parse::{OUT_OF_SYMMETRIC_RANGE, parse_choice, parse_integer};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -17,22 +18,20 @@ use larder_store::value::list::{List, ListEnd};
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("lset", lset)
+    list_row("lset", lset)
         .arity(4)
         .flags(WRITE | DENYOOM)
         .keys(&[KEY.flags(RW | UPDATE)])
-        .group(CommandGroup::List)
         .since("1.0.0")
         .complexity("O(N) where N is the distance to the nearer end of the list.")
         .summary("Sets the value of an element by its index.")
         .args(&[Arg::key("key", 0), Arg::integer("index"), Arg::string("element")])
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("linsert", linsert)
+    list_row("linsert", linsert)
         .arity(5)
         .flags(WRITE | DENYOOM)
         .keys(&[KEY.flags(RW | INSERT)])
-        .group(CommandGroup::List)
         .since("2.2.0")
         .complexity("O(N) where N is the number of elements before the pivot.")
         .summary("Inserts an element before or after another one. Returns -1 if that is missing.")
@@ -44,22 +43,20 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("lrem", lrem)
+    list_row("lrem", lrem)
         .arity(4)
         .flags(WRITE)
         .keys(&[KEY.flags(RW | DELETE)])
-        .group(CommandGroup::List)
         .since("1.0.0")
         .complexity("O(N) where N is the length of the list.")
         .summary("Removes elements equal to a value. A negative count starts at the tail, and 0 removes all.")
         .args(&[Arg::key("key", 0), Arg::integer("count"), Arg::string("element")])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("ltrim", ltrim)
+    list_row("ltrim", ltrim)
         .arity(4)
         .flags(WRITE)
         .keys(&[KEY.flags(RW | DELETE)])
-        .group(CommandGroup::List)
         .since("1.0.0")
         .complexity("O(N) where N is the number of elements removed.")
         .summary("Removes all elements outside of a range.")

@@ -1,12 +1,12 @@
 //! LMOVE and RPOPLPUSH: move an element from one list to another, or within one list.
 
 use crate::core::context::Cx;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, WRITE};
 use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, RW};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::CreateMissing;
-use crate::data::list::{ENDS, notify_popped, parse_end, push_event};
+use crate::data::list::{ENDS, list_row, notify_popped, parse_end, push_event};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -21,11 +21,10 @@ const ELEMENT_INLINE_BYTES: usize = 64;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("lmove", lmove)
+    list_row("lmove", lmove)
         .arity(5)
         .flags(WRITE | DENYOOM)
         .keys(KEYS)
-        .group(CommandGroup::List)
         .since("6.2.0")
         .complexity("O(1).")
         .summary("Moves an element from one list to another and returns it.")
@@ -37,11 +36,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ])
         .reply(Schema::BulkOrNull)
         .finish(),
-    Spec::new("rpoplpush", rpoplpush)
+    list_row("rpoplpush", rpoplpush)
         .arity(3)
         .flags(WRITE | DENYOOM)
         .keys(KEYS)
-        .group(CommandGroup::List)
         .since("1.2.0")
         .complexity("O(1).")
         .summary("Moves the last element of a list to the head of another and returns it.")

@@ -12,6 +12,7 @@
 
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::access::CreateMissing;
 use crate::data::elements::write_element;
 use crate::data::parse::parse_choice;
@@ -33,6 +34,11 @@ pub(crate) mod read;
 const ENDS: &[Arg] = &[Arg::flag("left", "LEFT"), Arg::flag("right", "RIGHT")];
 /// The same, for parsing.
 const END_NAMES: &[(&str, ListEnd)] = &[("left", ListEnd::Left), ("right", ListEnd::Right)];
+
+/// Starts the row of a command on lists.
+const fn list_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler).group(CommandGroup::List)
+}
 
 /// Parses LEFT or RIGHT.
 ///

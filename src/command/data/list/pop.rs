@@ -4,10 +4,10 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
-use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
 use crate::data::access::KEY;
 use crate::data::elements::MultiPop;
-use crate::data::list::{END_NAMES, ENDS, pop_elements};
+use crate::data::list::{END_NAMES, ENDS, list_row, pop_elements};
 use crate::data::parse::parse_at_least;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -16,21 +16,16 @@ use larder_store::value::list::ListEnd;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    row(
-        "lpop",
-        lpop,
-        "Removes and returns the first elements of a list.",
-    ),
-    row(
-        "rpop",
-        rpop,
-        "Removes and returns the last elements of a list.",
-    ),
-    Spec::new("lmpop", lmpop)
+    pop_row("lpop", lpop)
+        .summary("Removes and returns the first elements of a list.")
+        .finish(),
+    pop_row("rpop", rpop)
+        .summary("Removes and returns the last elements of a list.")
+        .finish(),
+    list_row("lmpop", lmpop)
         .arity(-4)
         .flags(WRITE)
         .keys(&[KeySpec::key_num(1, 0, 1, 1).flags(RW | ACCESS | DELETE)])
-        .group(CommandGroup::List)
         .since("7.0.0")
         .complexity(
             "O(N+M) where N is the number of keys and M is the number of elements returned.",
@@ -58,22 +53,20 @@ pub(super) const KEY_AND_ELEMENTS: Schema = Schema::OneOf(&[
     Schema::Tuple(&[Schema::Bulk, Schema::Array(&Schema::Bulk)]),
 ]);
 
-const fn row(name: &'static str, handler: Handler, summary: &'static str) -> Spec {
-    Spec::new(name, handler)
+/// Starts the row of LPOP or RPOP.
+const fn pop_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    list_row(name, handler)
         .arity(-2)
         .flags(WRITE | FAST)
         .keys(KEYS)
-        .group(CommandGroup::List)
         .since("1.0.0")
         .complexity("O(N) where N is the number of elements returned.")
-        .summary(summary)
         .history(HISTORY)
         .args(ARGS)
         .reply(Schema::OneOf(&[
             Schema::BulkOrNull,
             Schema::ArrayOrNull(&Schema::Bulk),
         ]))
-        .finish()
 }
 
 fn lpop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

@@ -4,9 +4,9 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::key_spec::{INSERT, KeySpec, RW};
-use crate::core::spec::{CommandGroup, Handler, Spec};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
 use crate::data::access::{CreateMissing, KEY};
-use crate::data::list::push_event;
+use crate::data::list::{list_row, push_event};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -16,34 +16,26 @@ use larder_store::value::list::{List, ListEnd};
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    row(
-        "lpush",
-        lpush,
-        "1.0.0",
-        SINCE_240,
-        "Adds elements to the head of a list. Creates the key if necessary.",
-    ),
-    row(
-        "rpush",
-        rpush,
-        "1.0.0",
-        SINCE_240,
-        "Adds elements to the tail of a list. Creates the key if necessary.",
-    ),
-    row(
-        "lpushx",
-        lpushx,
-        "2.2.0",
-        SINCE_400,
-        "Adds elements to the head of a list only if it exists.",
-    ),
-    row(
-        "rpushx",
-        rpushx,
-        "2.2.0",
-        SINCE_400,
-        "Adds elements to the tail of a list only if it exists.",
-    ),
+    push_row("lpush", lpush)
+        .since("1.0.0")
+        .summary("Adds elements to the head of a list. Creates the key if necessary.")
+        .history(SINCE_240)
+        .finish(),
+    push_row("rpush", rpush)
+        .since("1.0.0")
+        .summary("Adds elements to the tail of a list. Creates the key if necessary.")
+        .history(SINCE_240)
+        .finish(),
+    push_row("lpushx", lpushx)
+        .since("2.2.0")
+        .summary("Adds elements to the head of a list only if it exists.")
+        .history(SINCE_400)
+        .finish(),
+    push_row("rpushx", rpushx)
+        .since("2.2.0")
+        .summary("Adds elements to the tail of a list only if it exists.")
+        .history(SINCE_400)
+        .finish(),
 ];
 
 type History = &'static [(&'static str, &'static str)];
@@ -53,25 +45,15 @@ const SINCE_400: History = &[("4.0.0", "Added support for several elements.")];
 const KEYS: &[KeySpec] = &[KEY.flags(RW | INSERT)];
 const ARGS: &[Arg] = &[Arg::key("key", 0), Arg::string("element").multiple()];
 
-const fn row(
-    name: &'static str,
-    handler: Handler,
-    since: &'static str,
-    history: History,
-    summary: &'static str,
-) -> Spec {
-    Spec::new(name, handler)
+/// Starts the row of a command that adds elements.
+const fn push_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    list_row(name, handler)
         .arity(-3)
         .flags(WRITE | DENYOOM | FAST)
         .keys(KEYS)
-        .group(CommandGroup::List)
-        .since(since)
         .complexity("O(1) for each element added.")
-        .summary(summary)
-        .history(history)
         .args(ARGS)
         .reply(Schema::Integer)
-        .finish()
 }
 
 fn lpush(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

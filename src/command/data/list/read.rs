@@ -2,12 +2,13 @@
 
 use crate::core::context::Cx;
 use crate::core::options::Options;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, READONLY};
 use crate::core::spec::key_spec::{ACCESS, RO};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::elements::{resolve_range, write_element, write_element_or_null};
+use crate::data::list::list_row;
 use crate::data::parse::{OUT_OF_SYMMETRIC_RANGE, parse_at_least, parse_integer};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -18,24 +19,22 @@ use larder_store::value::listpack::{Element, Needle};
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("llen", llen)
+    list_row("llen", llen)
         .arity(2)
         .flags(READONLY | FAST)
         .keys(&[KEY.flags(RO)])
         .shares_locks()
-        .group(CommandGroup::List)
         .since("1.0.0")
         .complexity("O(1).")
         .summary("Returns the length of a list, or 0 without the key.")
         .args(&[Arg::key("key", 0)])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("lrange", lrange)
+    list_row("lrange", lrange)
         .arity(4)
         .flags(READONLY)
         .keys(&[KEY.flags(RO | ACCESS)])
         .shares_locks()
-        .group(CommandGroup::List)
         .since("1.0.0")
         .complexity(
             "O(S+N) where S is the distance to the nearer end and N is the number of elements returned.",
@@ -46,11 +45,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .args(&[Arg::key("key", 0), Arg::integer("start"), Arg::integer("stop")])
         .reply(Schema::Array(&Schema::Bulk))
         .finish(),
-    Spec::new("lindex", lindex)
+    list_row("lindex", lindex)
         .arity(3)
         .flags(READONLY)
         .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::List)
         .since("1.0.0")
         .complexity("O(N) where N is the distance to the nearer end of the list.")
         .summary(
@@ -59,11 +57,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .args(&[Arg::key("key", 0), Arg::integer("index")])
         .reply(Schema::BulkOrNull)
         .finish(),
-    Spec::new("lpos", lpos)
+    list_row("lpos", lpos)
         .arity(-3)
         .flags(READONLY)
         .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::List)
         .since("6.0.6")
         .complexity("O(N) where N is the number of elements compared.")
         .summary("Returns the index of an element, or the indexes of several matches.")

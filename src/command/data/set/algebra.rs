@@ -12,9 +12,10 @@ use crate::core::options::Options;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
-use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
 use crate::data::elements::{check_repeats, write_element};
 use crate::data::parse::parse_at_least;
+use crate::data::set::set_row;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -27,27 +28,19 @@ use larder_store::value::{Collection, Thresholds, Typed};
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
     read_spec("sinter", sinter)
-        .complexity(
-            "O(N*M) where N is the number of members of the smallest set and M is the number of sets.",
-        )
+        .complexity(INTER_COMPLEXITY)
         .summary("Returns the intersection of sets.")
         .finish(),
     storing("sinterstore", sinterstore)
-        .keys(&[KeySpec::at(1).flags(OW | UPDATE), SOURCES])
-        .complexity(
-            "O(N*M) where N is the number of members of the smallest set and M is the number of sets.",
-        )
+        .complexity(INTER_COMPLEXITY)
         .summary("Stores the intersection of sets in a key and returns its size.")
         .finish(),
-    Spec::new("sintercard", sintercard)
+    set_row("sintercard", sintercard)
         .arity(-3)
         .flags(READONLY)
         .keys(&[KeySpec::key_num(1, 0, 1, 1).flags(RO | ACCESS)])
-        .group(CommandGroup::Set)
         .since("7.0.0")
-        .complexity(
-            "O(N*M) where N is the number of members of the smallest set and M is the number of sets.",
-        )
+        .complexity(INTER_COMPLEXITY)
         .summary("Returns the size of the intersection of sets, up to a limit.")
         .args(&[
             Arg::integer("numkeys"),
@@ -70,10 +63,14 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .finish(),
     storing("sdiffstore", sdiffstore)
         .complexity("O(N) where N is the number of members in all sets.")
-        .summary("Stores the difference of the first set and the others in a key, and returns its size.")
+        .summary(
+            "Stores the difference of the first set and the others in a key, and returns its size.",
+        )
         .finish(),
 ];
 
+const INTER_COMPLEXITY: &str =
+    "O(N*M) where N is the number of members of the smallest set and M is the number of sets.";
 const SOURCES: KeySpec = KeySpec::range(2, -1, 1).flags(RO | ACCESS);
 const READ_KEYS: &[KeySpec] = &[KeySpec::range(1, -1, 1).flags(RO | ACCESS)];
 const STORE_KEYS: &[KeySpec] = &[KeySpec::at(1).flags(OW | UPDATE), SOURCES];
@@ -81,23 +78,21 @@ const READ_ARGS: &[Arg] = &[Arg::key("key", 0).multiple()];
 const STORE_ARGS: &[Arg] = &[Arg::key("destination", 0), Arg::key("key", 1).multiple()];
 
 const fn read_spec(name: &'static str, handler: Handler) -> SpecBuilder {
-    Spec::new(name, handler)
+    set_row(name, handler)
         .arity(-2)
         .flags(READONLY)
         .keys(READ_KEYS)
         .tips(&["nondeterministic_output_order"])
-        .group(CommandGroup::Set)
         .since("1.0.0")
         .args(READ_ARGS)
         .reply(Schema::Set(&Schema::Bulk))
 }
 
 const fn storing(name: &'static str, handler: Handler) -> SpecBuilder {
-    Spec::new(name, handler)
+    set_row(name, handler)
         .arity(-3)
         .flags(WRITE | DENYOOM)
         .keys(STORE_KEYS)
-        .group(CommandGroup::Set)
         .since("1.0.0")
         .args(STORE_ARGS)
         .reply(Schema::Integer)

@@ -2,12 +2,13 @@
 //! one set.
 
 use crate::core::context::Cx;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, RO, RW};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
 use crate::data::elements::{ScanOptions, scan_position, write_element, write_scan};
+use crate::data::set::set_row;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -18,11 +19,10 @@ use larder_store::value::set::Set;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("sadd", sadd)
+    set_row("sadd", sadd)
         .arity(-3)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | INSERT)])
-        .group(CommandGroup::Set)
         .since("1.0.0")
         .complexity("O(1) for each member.")
         .summary("Adds members to a set and returns the number of new ones. Creates the key if necessary.")
@@ -30,11 +30,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .args(&[Arg::key("key", 0), Arg::string("member").multiple()])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("srem", srem)
+    set_row("srem", srem)
         .arity(-3)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | DELETE)])
-        .group(CommandGroup::Set)
         .since("1.0.0")
         .complexity("O(1) for each member.")
         .summary(
@@ -44,71 +43,65 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .args(&[Arg::key("key", 0), Arg::string("member").multiple()])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("smove", smove)
+    set_row("smove", smove)
         .arity(4)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | ACCESS | DELETE), KeySpec::at(2).flags(RW | INSERT)])
-        .group(CommandGroup::Set)
         .since("1.0.0")
         .complexity("O(1).")
         .summary("Moves a member from one set to another. Returns 0 if the source does not contain it.")
         .args(&[Arg::key("source", 0), Arg::key("destination", 1), Arg::string("member")])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("sismember", sismember)
+    set_row("sismember", sismember)
         .arity(3)
         .flags(READONLY | FAST)
         .keys(&[KEY.flags(RO)])
         .shares_locks()
-        .group(CommandGroup::Set)
         .since("1.0.0")
         .complexity("O(1).")
         .summary("Returns whether a value is a member of a set.")
         .args(&[Arg::key("key", 0), Arg::string("member")])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("smismember", smismember)
+    set_row("smismember", smismember)
         .arity(-3)
         .flags(READONLY | FAST)
         .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::Set)
         .since("6.2.0")
         .complexity("O(1) for each member.")
         .summary("Returns for each of several values whether it is a member of a set.")
         .args(&[Arg::key("key", 0), Arg::string("member").multiple()])
         .reply(Schema::Array(&Schema::Integer))
         .finish(),
-    Spec::new("scard", scard)
+    set_row("scard", scard)
         .arity(2)
         .flags(READONLY | FAST)
         .keys(&[KEY.flags(RO)])
         .shares_locks()
-        .group(CommandGroup::Set)
         .since("1.0.0")
         .complexity("O(1).")
         .summary("Returns the number of members in a set.")
         .args(&[Arg::key("key", 0)])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("smembers", smembers)
+    set_row("smembers", smembers)
         .arity(2)
         .flags(READONLY)
         .keys(&[KEY.flags(RO | ACCESS)])
         .tips(&["nondeterministic_output_order"])
         .shares_locks()
-        .group(CommandGroup::Set)
         .since("1.0.0")
         .complexity("O(N) where N is the number of members.")
         .summary("Returns all members of a set.")
         .args(&[Arg::key("key", 0)])
         .reply(Schema::Set(&Schema::Bulk))
         .finish(),
-    Spec::new("sscan", sscan)
+    set_row("sscan", sscan)
         .arity(-3)
         .flags(READONLY)
         .keys(&[KEY.flags(RO | ACCESS)])
         .tips(&["nondeterministic_output"])
-        .group(CommandGroup::Set)
         .since("2.8.0")
         .complexity("O(1) for each call, and O(N) for a complete iteration over N members.")
         .summary("Iterates over the members of a set.")

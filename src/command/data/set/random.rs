@@ -3,13 +3,14 @@
 use smallvec::SmallVec;
 
 use crate::core::context::Cx;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, DELETE, RO, RW};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{KEY, edit_error};
 use crate::data::elements::{RandomCount, write_element, write_element_or_null, write_repeated};
 use crate::data::parse::parse_at_least;
+use crate::data::set::set_row;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -21,12 +22,11 @@ use larder_store::value::small_bytes::SmallBytes;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("spop", spop)
+    set_row("spop", spop)
         .arity(-2)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | ACCESS | DELETE)])
         .tips(&["nondeterministic_output"])
-        .group(CommandGroup::Set)
         .since("1.0.0")
         .complexity("O(N) where N is the number of members returned.")
         .summary(
@@ -42,12 +42,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Schema::Set(&Schema::Bulk),
         ]))
         .finish(),
-    Spec::new("srandmember", srandmember)
+    set_row("srandmember", srandmember)
         .arity(-2)
         .flags(READONLY)
         .keys(&[KEY.flags(RO | ACCESS)])
         .tips(&["nondeterministic_output"])
-        .group(CommandGroup::Set)
         .since("1.0.0")
         .complexity("O(N) where N is the number of members returned.")
         .summary("Returns random members of a set. A negative count allows repetitions.")

@@ -19,7 +19,7 @@ use crate::core::spec::category::{DANGEROUS, LIST, SET, SORTEDSET};
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, OW, RO, UPDATE};
 use crate::core::spec::{CommandGroup, Spec};
-use crate::data::elements::REPEATS_MAX;
+use crate::data::elements::{ORDER, REPEATS_MAX};
 use crate::data::parse::parse_integer;
 use crate::data::sort::pattern::SortPattern;
 use larder_base::slot::{Slot, slot_of};
@@ -89,11 +89,6 @@ const LIMIT: Arg = Arg::block(
     &[Arg::integer("offset"), Arg::integer("count")],
 )
 .token("LIMIT")
-.optional();
-const ORDER: Arg = Arg::one_of(
-    "order",
-    &[Arg::flag("asc", "ASC"), Arg::flag("desc", "DESC")],
-)
 .optional();
 const ALPHA: Arg = Arg::flag("sorting", "ALPHA").optional();
 const ELEMENTS: Schema = Schema::Array(&Schema::BulkOrNull);

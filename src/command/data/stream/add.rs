@@ -1,13 +1,13 @@
 //! XADD and XTRIM, which share the options for trimming.
 
 use crate::core::context::Cx;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::key_spec::{DELETE, RW, UPDATE};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
 use crate::data::parse::parse_integer;
-use crate::data::stream::{BoxedStream, INVALID_ID, pairs, parse_id, write_id};
+use crate::data::stream::{BoxedStream, INVALID_ID, pairs, parse_id, stream_row, write_id};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -25,14 +25,13 @@ const TRIMMED_MAX: u64 = 1_000_000;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("xadd", xadd)
+    stream_row("xadd", xadd)
         .arity(-5)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY
             .flags(RW | UPDATE)
             .notes("With a trimming option it updates the stream, otherwise it only inserts.")])
         .tips(&["nondeterministic_output"])
-        .group(CommandGroup::Stream)
         .since("5.0.0")
         .complexity("O(1) to add the entry, and O(N) to trim N entries.")
         .summary("Appends an entry to a stream and returns its ID. Creates the key if necessary.")
@@ -57,12 +56,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ])
         .reply(Schema::BulkOrNull)
         .finish(),
-    Spec::new("xtrim", xtrim)
+    stream_row("xtrim", xtrim)
         .arity(-4)
         .flags(WRITE)
         .keys(&[KEY.flags(RW | DELETE)])
         .tips(&["nondeterministic_output"])
-        .group(CommandGroup::Stream)
         .since("5.0.0")
         .complexity(
             "O(N) where N is the number of entries removed. Whole nodes are removed at once.",

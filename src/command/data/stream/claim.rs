@@ -5,14 +5,14 @@
 
 use crate::core::context::Cx;
 use crate::core::options::Options;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, WRITE};
 use crate::core::spec::key_spec::{DELETE, RW, UPDATE};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::stream::{
     ENTRY, consumer_or_new, edit, no_key_or_group, notify_consumer_created, parse_id, parse_start,
-    quoted, write_entry, write_id,
+    quoted, stream_row, write_entry, write_id,
 };
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
@@ -33,12 +33,11 @@ const COUNT_MAX: i64 = i64::MAX / 16;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("xclaim", xclaim)
+    stream_row("xclaim", xclaim)
         .arity(-6)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | UPDATE)])
         .tips(&["nondeterministic_output"])
-        .group(CommandGroup::Stream)
         .since("5.0.0")
         .complexity("O(log(N)) for each ID, where N is the number of pending entries.")
         .summary("Changes the consumer of pending entries and returns them.")
@@ -57,12 +56,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ])
         .reply(CLAIMED)
         .finish(),
-    Spec::new("xautoclaim", xautoclaim)
+    stream_row("xautoclaim", xautoclaim)
         .arity(-6)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | DELETE)])
         .tips(&["nondeterministic_output"])
-        .group(CommandGroup::Stream)
         .since("6.2.0")
         .complexity("O(N*log(M)) where N is the `COUNT` and M is the number of pending entries.")
         .summary(

@@ -15,6 +15,7 @@
 //! order decides which error a client sees. WATCH ignores changes of consumer groups.
 
 use crate::core::database::Data;
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::access::edit_error;
 use crate::data::elements::write_element;
 use crate::data::parse::{parse_integer, until_nul};
@@ -46,6 +47,11 @@ const ENTRY: Schema = Schema::Tuple(&[Schema::Bulk, Schema::ArrayOrNull(&Schema:
 
 const INVALID_ID: Error =
     Error::Fixed("ERR Invalid stream ID specified as stream command argument");
+
+/// Starts the row of a command on streams.
+const fn stream_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler).group(CommandGroup::Stream)
+}
 
 /// Parses an ID. A missing sequence number is 0.
 ///

@@ -1,14 +1,15 @@
 //! XACK and XPENDING: entries that were delivered to a consumer but not yet acknowledged.
 
 use crate::core::context::Cx;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, RO, RW, UPDATE};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
 use crate::data::parse::parse_integer;
 use crate::data::stream::{
-    BoxedStream, no_key_or_group, parse_count, parse_end, parse_id, parse_start, write_id,
+    BoxedStream, no_key_or_group, parse_count, parse_end, parse_id, parse_start, stream_row,
+    write_id,
 };
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -19,11 +20,10 @@ use larder_store::value::stream::{Consumer, ConsumerGroup as Readers, Nack, Stre
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("xack", xack)
+    stream_row("xack", xack)
         .arity(-4)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | UPDATE)])
-        .group(CommandGroup::Stream)
         .since("5.0.0")
         .complexity("O(log(N)) for each ID, where N is the number of pending entries.")
         .summary("Acknowledges entries in a consumer group and returns how many were pending.")
@@ -34,12 +34,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("xpending", xpending)
+    stream_row("xpending", xpending)
         .arity(-3)
         .flags(READONLY)
         .keys(&[KEY.flags(RO | ACCESS)])
         .tips(&["nondeterministic_output"])
-        .group(CommandGroup::Stream)
         .since("5.0.0")
         .complexity("O(N) where N is the number of consumers, or of pending entries visited.")
         .summary(

@@ -5,9 +5,12 @@ use crate::core::options::Options;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, READONLY};
 use crate::core::spec::key_spec::{ACCESS, RO};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
 use crate::data::access::KEY;
-use crate::data::stream::{BoxedStream, ENTRY, parse_count, parse_end, parse_start, write_entries};
+use crate::data::elements::COUNT;
+use crate::data::stream::{
+    BoxedStream, ENTRY, parse_count, parse_end, parse_start, stream_row, write_entries,
+};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
@@ -15,54 +18,47 @@ use larder_store::value::stream::Direction;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("xlen", xlen)
+    stream_row("xlen", xlen)
         .arity(2)
         .flags(READONLY | FAST)
         .keys(&[KEY.flags(RO)])
-        .group(CommandGroup::Stream)
         .since("5.0.0")
         .complexity("O(1).")
         .summary("Returns the number of entries in a stream.")
         .args(&[Arg::key("key", 0)])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("xrange", xrange)
-        .arity(-4)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::Stream)
-        .since("5.0.0")
-        .complexity("O(N) where N is the number of entries returned.")
+    range_row("xrange", xrange)
         .summary("Returns the entries of a stream within a range of IDs.")
-        .history(&[("6.2.0", "Added exclusive ranges.")])
         .args(&[
             Arg::key("key", 0),
             Arg::string("start"),
             Arg::string("end"),
             COUNT,
         ])
-        .reply(Schema::ArrayOrNull(&ENTRY))
         .finish(),
-    Spec::new("xrevrange", xrevrange)
-        .arity(-4)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::Stream)
-        .since("5.0.0")
-        .complexity("O(N) where N is the number of entries returned.")
+    range_row("xrevrange", xrevrange)
         .summary("Returns the entries of a stream within a range of IDs, in reverse order.")
-        .history(&[("6.2.0", "Added exclusive ranges.")])
         .args(&[
             Arg::key("key", 0),
             Arg::string("end"),
             Arg::string("start"),
             COUNT,
         ])
-        .reply(Schema::ArrayOrNull(&ENTRY))
         .finish(),
 ];
 
-const COUNT: Arg = Arg::integer("count").token("COUNT").optional();
+/// Starts the row of XRANGE or XREVRANGE.
+const fn range_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    stream_row(name, handler)
+        .arity(-4)
+        .flags(READONLY)
+        .keys(const { &[KEY.flags(RO | ACCESS)] })
+        .since("5.0.0")
+        .complexity("O(N) where N is the number of entries returned.")
+        .history(&[("6.2.0", "Added exclusive ranges.")])
+        .reply(Schema::ArrayOrNull(&ENTRY))
+}
 
 fn xlen(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);

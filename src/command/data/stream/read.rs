@@ -6,16 +6,16 @@
 //! that `$` keeps the meaning that it had at first.
 
 use crate::core::context::Cx;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{BLOCKING, READONLY, WRITE};
 use crate::core::spec::handling::TimeoutArg;
 use crate::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, RO};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::core::wait::blocked::TimeoutReply;
-use crate::data::elements::check_repeats;
+use crate::data::elements::{COUNT, check_repeats};
 use crate::data::stream::{
     BoxedStream, ENTRY, consumer_or_new, edit, notify_consumer_created, parse_count, parse_id,
-    quoted, write_entries, write_entry, write_id, write_if_present,
+    quoted, stream_row, write_entries, write_entry, write_id, write_if_present,
 };
 use crate::dispatch::block_client::{self, WaitRequest};
 use larder_base::num::parse_i64;
@@ -33,12 +33,11 @@ use smallvec::SmallVec;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("xread", xread)
+    stream_row("xread", xread)
         .arity(-4)
         .flags(READONLY | BLOCKING)
         .keys(&[KeySpec::keyword("STREAMS", 1).find_range(-1, 1, 2).flags(RO | ACCESS)])
         .key_finder(keys)
-        .group(CommandGroup::Stream)
         .since("5.0.0")
         .blocking(WaitKind::Stream, TimeoutArg::Option(find_timeout))
         .complexity("O(N) for each stream, where N is the number of entries returned.")
@@ -47,12 +46,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .args(&[COUNT, BLOCK, STREAMS])
         .reply(BY_STREAM)
         .finish(),
-    Spec::new("xreadgroup", xreadgroup)
+    stream_row("xreadgroup", xreadgroup)
         .arity(-7)
         .flags(WRITE | BLOCKING)
         .keys(&[KeySpec::keyword("STREAMS", 4).find_range(-1, 1, 2).flags(RO | ACCESS)])
         .key_finder(keys)
-        .group(CommandGroup::Stream)
         .since("5.0.0")
         .blocking(WaitKind::StreamGroup, TimeoutArg::Option(find_timeout))
         .complexity("O(N*log(M)) for each stream, with N entries returned and M pending.")
@@ -68,7 +66,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .finish(),
 ];
 
-const COUNT: Arg = Arg::integer("count").token("COUNT").optional();
 const BLOCK: Arg = Arg::integer("milliseconds").token("BLOCK").optional();
 const STREAMS: Arg = Arg::block(
     "streams",

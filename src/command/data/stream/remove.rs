@@ -2,13 +2,13 @@
 
 use crate::core::context::Cx;
 use crate::core::options::Options;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::key_spec::{DELETE, RW, UPDATE};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
 use crate::data::parse::parse_integer;
-use crate::data::stream::{BoxedStream, parse_id};
+use crate::data::stream::{BoxedStream, parse_id, stream_row};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -18,22 +18,20 @@ use larder_store::value::stream::{StreamEntries, StreamId};
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("xdel", xdel)
+    stream_row("xdel", xdel)
         .arity(-3)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | DELETE)])
-        .group(CommandGroup::Stream)
         .since("5.0.0")
         .complexity("O(1) for each entry, independent of the length of the stream.")
         .summary("Removes entries from a stream by their IDs and returns how many existed.")
         .args(&[Arg::key("key", 0), Arg::string("id").multiple()])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("xsetid", xsetid)
+    stream_row("xsetid", xsetid)
         .arity(-3)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | UPDATE)])
-        .group(CommandGroup::Stream)
         .since("5.0.0")
         .complexity("O(1).")
         .summary("Sets the last ID of a stream, and optionally its counters of added and deleted entries.")

@@ -5,9 +5,11 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{ACCESS, KeySpec, RO};
-use crate::core::spec::{CommandGroup, Spec, category};
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::data::parse::parse_integer;
-use crate::data::stream::{BoxedStream, ENTRY, no_group, write_entries, write_entry, write_id};
+use crate::data::stream::{
+    BoxedStream, ENTRY, no_group, stream_row, write_entries, write_entry, write_id,
+};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
@@ -25,37 +27,25 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::container("xinfo", SUBCOMMANDS)
     .finish()];
 
 const SUBCOMMANDS: &[Spec] = &[
-    Spec::new("consumers", consumers)
+    row("consumers", consumers)
         .arity(4)
-        .flags(READONLY)
-        .keys(KEYS)
         .tips(&["nondeterministic_output"])
-        .group(CommandGroup::Stream)
-        .since("5.0.0")
         .complexity("O(N) where N is the number of consumers.")
         .summary("Returns the consumers of a consumer group.")
         .history(&[("7.2.0", "Added the field `inactive`. `idle` now counts from the last attempt to read.")])
         .args(&[Arg::key("key", 0), Arg::string("group")])
         .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any)))
         .finish(),
-    Spec::new("groups", groups)
+    row("groups", groups)
         .arity(3)
-        .flags(READONLY)
-        .keys(KEYS)
-        .group(CommandGroup::Stream)
-        .since("5.0.0")
         .complexity("O(N) where N is the number of groups.")
         .summary("Returns the consumer groups of a stream.")
         .history(&[("7.0.0", "Added the fields `entries-read` and `lag`.")])
         .args(&[Arg::key("key", 0)])
         .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any)))
         .finish(),
-    Spec::new("stream", stream)
+    row("stream", stream)
         .arity(-3)
-        .flags(READONLY)
-        .keys(KEYS)
-        .group(CommandGroup::Stream)
-        .since("5.0.0")
         .complexity("O(N) where N is the number of entries, groups, consumers and pending entries returned.")
         .summary(
             "Returns details of a stream. With `FULL`, they include its groups, consumers and pending entries.",
@@ -84,6 +74,14 @@ const SUBCOMMANDS: &[Spec] = &[
 const KEYS: &[KeySpec] = &[KeySpec::at(2).flags(RO | ACCESS)];
 /// Entries and pending entries that FULL shows without COUNT.
 const COUNT_DEFAULT: usize = 10;
+
+/// Starts the row of a subcommand on a stream.
+const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
+    stream_row(name, handler)
+        .flags(READONLY)
+        .keys(KEYS)
+        .since("5.0.0")
+}
 
 /// Returns the stream, and the reply to write to.
 fn get_stream<'a>(

@@ -4,13 +4,13 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::core::context::Cx;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, DELETE, KeyFlags, RM, RO, RW, VARIABLE_FLAGS};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::parse::parse_choice;
-use crate::data::string::{find_string, get_string};
+use crate::data::string::{find_string, get_string, string_row};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
@@ -20,12 +20,11 @@ const DIGEST_DIGITS: usize = 16;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("delex", delex)
+    string_row("delex", delex)
         .arity(-2)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | DELETE | VARIABLE_FLAGS)])
         .key_finder(delex_keys)
-        .group(CommandGroup::String)
         .since("8.4.0")
         .complexity("O(N) where N is the length of the value.")
         .summary("Deletes a key, optionally only if its value or the digest of its value meets a condition.")
@@ -44,22 +43,20 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("delifeq", delifeq)
+    string_row("delifeq", delifeq)
         .arity(3)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RM | DELETE)])
-        .group(CommandGroup::String)
         .since("9.0.0")
         .complexity("O(N) where N is the length of the value.")
         .summary("Deletes a key only if it has this value.")
         .args(&[Arg::key("key", 0), Arg::string("value")])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("digest", digest)
+    string_row("digest", digest)
         .arity(2)
         .flags(READONLY | FAST)
         .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::String)
         .since("8.4.0")
         .complexity("O(N) where N is the length of the value.")
         .summary("Returns the XXH3 hash of the value of a key, for the conditions IFDEQ and IFDNE.")

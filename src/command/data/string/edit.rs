@@ -4,14 +4,14 @@
 //! ENCODING then shows "raw".
 
 use crate::core::context::Cx;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::key_spec::{INSERT, RW, UPDATE};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::growth;
 use crate::data::object::EMBSTR_MAX_BYTES;
-use crate::data::string::{expand, find_string, store, string_length};
+use crate::data::string::{expand, find_string, store, string_length, string_row};
 use larder_base::num::parse_i64;
 use larder_cache_policy::memory_budget::SMALL_WRITE_BYTES;
 use larder_hub::pubsub::keyspace_events::EventClass;
@@ -24,13 +24,12 @@ use larder_store::key::Key;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("append", append)
+    string_row("append", append)
         .arity(3)
         .flags(WRITE | DENYOOM | FAST)
         // The string may be long, and move to a larger buffer.
         .expansion(|_| usize::MAX)
         .keys(&[KEY.flags(RW | INSERT)])
-        .group(CommandGroup::String)
         .since("2.0.0")
         .complexity("O(N) where N is the number of bytes appended, amortized over many calls.")
         .summary(
@@ -39,12 +38,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .args(&[Arg::key("key", 0), Arg::string("value")])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("setrange", setrange)
+    string_row("setrange", setrange)
         .arity(4)
         .flags(WRITE | DENYOOM)
         .expansion(|args| parse_i64(&args[2]).map_or(0, |offset| offset.max(0) as usize))
         .keys(&[KEY.flags(RW | UPDATE)])
-        .group(CommandGroup::String)
         .since("2.2.0")
         .complexity(
             "O(N) where N is the number of bytes written, including the zero bytes of a gap.",

@@ -7,9 +7,9 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, RW, UPDATE};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
 use crate::data::access::KEY;
-use crate::data::string::{find_string, number_text, store};
+use crate::data::string::{find_string, number_text, store, string_row};
 use larder_base::num::long_double::{DecimalAddError, add_decimals};
 use larder_base::num::{IntegerText, parse_i64};
 use larder_hub::pubsub::keyspace_events::EventClass;
@@ -20,55 +20,30 @@ use larder_store::db::ExpiryUpdate;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("incr", incr)
+    integer_row("incr", incr)
         .arity(2)
-        .flags(WRITE | DENYOOM | FAST)
-        .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .group(CommandGroup::String)
-        .since("1.0.0")
-        .complexity("O(1).")
         .summary("Increments the integer value of a key by one. A missing key counts as 0.")
         .args(&[Arg::key("key", 0)])
-        .reply(Schema::Integer)
         .finish(),
-    Spec::new("decr", decr)
+    integer_row("decr", decr)
         .arity(2)
-        .flags(WRITE | DENYOOM | FAST)
-        .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .group(CommandGroup::String)
-        .since("1.0.0")
-        .complexity("O(1).")
         .summary("Decrements the integer value of a key by one. A missing key counts as 0.")
         .args(&[Arg::key("key", 0)])
-        .reply(Schema::Integer)
         .finish(),
-    Spec::new("incrby", incrby)
+    integer_row("incrby", incrby)
         .arity(3)
-        .flags(WRITE | DENYOOM | FAST)
-        .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .group(CommandGroup::String)
-        .since("1.0.0")
-        .complexity("O(1).")
         .summary("Increments the integer value of a key by a number. A missing key counts as 0.")
         .args(&[Arg::key("key", 0), Arg::integer("increment")])
-        .reply(Schema::Integer)
         .finish(),
-    Spec::new("decrby", decrby)
+    integer_row("decrby", decrby)
         .arity(3)
-        .flags(WRITE | DENYOOM | FAST)
-        .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .group(CommandGroup::String)
-        .since("1.0.0")
-        .complexity("O(1).")
         .summary("Decrements the integer value of a key by a number. A missing key counts as 0.")
         .args(&[Arg::key("key", 0), Arg::integer("decrement")])
-        .reply(Schema::Integer)
         .finish(),
-    Spec::new("incrbyfloat", incrbyfloat)
+    string_row("incrbyfloat", incrbyfloat)
         .arity(3)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .group(CommandGroup::String)
         .since("2.6.0")
         .complexity("O(1).")
         .summary(
@@ -78,6 +53,16 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .reply(Schema::Bulk)
         .finish(),
 ];
+
+/// Starts the row of a command that changes an integer.
+const fn integer_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    string_row(name, handler)
+        .flags(WRITE | DENYOOM | FAST)
+        .keys(const { &[KEY.flags(RW | ACCESS | UPDATE)] })
+        .since("1.0.0")
+        .complexity("O(1).")
+        .reply(Schema::Integer)
+}
 
 fn incr(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     add(cx, &args[1], 1)

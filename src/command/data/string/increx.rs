@@ -4,14 +4,14 @@
 use crate::cache::rule_effects;
 use crate::core::context::Cx;
 use crate::core::options::Options;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, RW, UPDATE};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::expire::GETEX_EXPIRATION;
 use crate::data::string::set_options::{Expiration, parse_expires_at_ms};
-use crate::data::string::{find_string, number_text, store};
+use crate::data::string::{find_string, number_text, store, string_row};
 use larder_base::num::long_double::{self, LongDouble, ParsedDecimal};
 use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
@@ -23,15 +23,14 @@ use larder_store::db::{ExpiryUpdate, Found};
 use larder_store::key::Key;
 
 /// Rows of the command table.
-pub(crate) const COMMANDS: &[Spec] = &[Spec::new("increx", increx)
-    .arity(-2)
-    .flags(WRITE | DENYOOM | FAST)
-    .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-    .group(CommandGroup::String)
-    .since("8.8.0")
-    .complexity("O(1).")
-    .summary("Increments the value of a key within bounds, and optionally sets its expiration. Returns the value and the applied increment.")
-    .args(&[
+pub(crate) const COMMANDS: &[Spec] = &[string_row("increx", increx)
+        .arity(-2)
+        .flags(WRITE | DENYOOM | FAST)
+        .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
+        .since("8.8.0")
+        .complexity("O(1).")
+        .summary("Increments the value of a key within bounds, and optionally sets its expiration. Returns the value and the applied increment.")
+        .args(&[
         Arg::key("key", 0),
         Arg::one_of("increment", &[Arg::double("float").token("BYFLOAT"), Arg::integer("integer").token("BYINT")])
             .optional(),
@@ -41,11 +40,11 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::new("increx", increx)
         Arg::one_of("expiration", GETEX_EXPIRATION).optional(),
         Arg::flag("enx", "ENX").optional(),
     ])
-    .reply(Schema::OneOf(&[
+        .reply(Schema::OneOf(&[
         Schema::Tuple(&[Schema::Integer, Schema::Integer]),
         Schema::Tuple(&[Schema::Double, Schema::Double]),
     ]))
-    .finish()];
+        .finish()];
 
 /// A number, or one beyond the range of its type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -11,11 +11,11 @@ use bytes::Bytes;
 
 use crate::core::context::Cx;
 use crate::core::options::Options;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{ACCESS, KeySpec, RO};
-use crate::core::spec::{CommandGroup, Spec};
-use crate::data::string::{get_string, string_length};
+use crate::data::string::{get_string, string_length, string_row};
 use crate::dispatch::locks;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -25,11 +25,10 @@ use larder_store::db::Found;
 use larder_store::key::Key;
 
 /// Rows of the command table.
-pub(crate) const COMMANDS: &[Spec] = &[Spec::new("lcs", lcs)
+pub(crate) const COMMANDS: &[Spec] = &[string_row("lcs", lcs)
     .arity(-3)
     .flags(READONLY)
     .keys(&[KeySpec::range(1, 1, 1).flags(RO | ACCESS)])
-    .group(CommandGroup::String)
     .since("7.0.0")
     .complexity("O(N*M) where N and M are the lengths of the strings.")
     .summary("Finds the longest common subsequence of two strings.")

@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 use crate::core::context::{Cx, WorkerState};
 use crate::core::registry::Command;
-use crate::core::spec::CommandGroup;
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use larder_base::num::DOUBLE_TEXT_MAX;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
@@ -42,6 +42,11 @@ pub(crate) mod multi;
 pub(crate) mod read;
 pub(crate) mod set_options;
 pub(crate) mod write;
+
+/// Starts the row of a command on strings.
+const fn string_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler).group(CommandGroup::String)
+}
 
 /// Rejects an entry that is not a string.
 ///

@@ -3,14 +3,14 @@
 
 use crate::cache::guard;
 use crate::core::context::Cx;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::core::spec::handling::{AckRule, GatewayRule, SlotMerge};
 use crate::core::spec::key_spec::{ACCESS, INSERT, KeySpec, OW, RO, UPDATE};
-use crate::core::spec::{CommandGroup, Spec};
-use crate::data::string::read_and_write;
 use crate::data::string::set_options::{SetCondition, SetOptions};
 use crate::data::string::write::{SET_EXPIRATION, set_key};
+use crate::data::string::{read_and_write, string_row};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -18,13 +18,12 @@ use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("mget", mget)
+    string_row("mget", mget)
         .arity(-2)
         .flags(READONLY | FAST)
         .keys(&[KeySpec::range(1, -1, 1).flags(RO | ACCESS)])
         .tips(&["request_policy:multi_shard"])
         .shares_locks()
-        .group(CommandGroup::String)
         .since("1.0.0")
         .gateway(GatewayRule::EachSlot(SlotMerge::Elements))
         .complexity("O(N) where N is the number of keys.")
@@ -32,7 +31,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .args(&[Arg::key("key", 0).multiple()])
         .reply(Schema::Array(&Schema::BulkOrNull))
         .finish(),
-    Spec::new("mset", mset)
+    string_row("mset", mset)
         .arity(-3)
         .flags(WRITE | DENYOOM)
         .keys(&[KeySpec::range(1, -1, 2).flags(OW | UPDATE)])
@@ -40,7 +39,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .overwrites()
         .acks(AckRule::Async)
         .idempotent()
-        .group(CommandGroup::String)
         .since("1.0.1")
         .gateway(GatewayRule::EachSlot(SlotMerge::AllOk))
         .complexity("O(N) where N is the number of keys.")
@@ -48,18 +46,17 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .args(&[PAIRS])
         .reply(Schema::Ok)
         .finish(),
-    Spec::new("msetnx", msetnx)
+    string_row("msetnx", msetnx)
         .arity(-3)
         .flags(WRITE | DENYOOM)
         .keys(&[KeySpec::range(1, -1, 2).flags(OW | INSERT)])
-        .group(CommandGroup::String)
         .since("1.0.1")
         .complexity("O(N) where N is the number of keys.")
         .summary("Sets the values of several keys atomically, only if none of the keys exists.")
         .args(&[PAIRS])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("msetex", msetex)
+    string_row("msetex", msetex)
         .arity(-4)
         .flags(WRITE | DENYOOM)
         .keys(&[KeySpec::key_num(1, 0, 1, 2).flags(OW | UPDATE)])
@@ -67,7 +64,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .overwrites()
         .acks(AckRule::HeldIf(|args| MsetexRequest::parse(args).is_ok_and(|request| request.has_condition())))
         .idempotent_if(|args| MsetexRequest::parse(args).is_ok_and(|request| !request.has_condition()))
-        .group(CommandGroup::String)
         .since("8.4.0")
         .gateway(GatewayRule::EachSlot(SlotMerge::AllSet))
         .complexity("O(N) where N is the number of keys.")

@@ -8,9 +8,9 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, READONLY};
 use crate::core::spec::key_spec::{ACCESS, RO};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
 use crate::data::access::KEY;
-use crate::data::string::{get_string, read_and_write, string_bytes, string_length};
+use crate::data::string::{get_string, read_and_write, string_bytes, string_length, string_row};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -18,54 +18,38 @@ use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("get", get)
+    string_row("get", get)
         .arity(2)
         .flags(READONLY | FAST)
         .keys(&[KEY.flags(RO | ACCESS)])
         .shares_locks()
-        .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
         .summary("Returns the value of a key, or null without the key.")
         .args(&[Arg::key("key", 0)])
         .reply(Schema::BulkOrNull)
         .finish(),
-    Spec::new("strlen", strlen)
+    string_row("strlen", strlen)
         .arity(2)
         .flags(READONLY | FAST)
         .keys(&[KEY.flags(RO)])
         .shares_locks()
-        .group(CommandGroup::String)
         .since("2.2.0")
         .complexity("O(1).")
         .summary("Returns the length of a string in bytes, or 0 without the key.")
         .args(&[Arg::key("key", 0)])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("getrange", getrange)
-        .arity(4)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::String)
+    range_row("getrange", getrange)
         .since("2.4.0")
-        .complexity("O(N) where N is the number of bytes returned.")
         .summary(
             "Returns a part of a string. Both ends are included, and negative offsets count from the end.",
         )
-        .args(RANGE)
-        .reply(Schema::Bulk)
         .finish(),
-    Spec::new("substr", getrange)
-        .arity(4)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::String)
+    range_row("substr", getrange)
         .since("1.0.0")
-        .complexity("O(N) where N is the number of bytes returned.")
         .summary("Returns a part of a string. Former name of GETRANGE.")
         .deprecated("2.0.0", "`GETRANGE`")
-        .args(RANGE)
-        .reply(Schema::Bulk)
         .finish(),
 ];
 
@@ -74,6 +58,17 @@ const RANGE: &[Arg] = &[
     Arg::integer("start"),
     Arg::integer("end"),
 ];
+
+/// Starts the row of GETRANGE or SUBSTR.
+const fn range_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    string_row(name, handler)
+        .arity(4)
+        .flags(READONLY)
+        .keys(const { &[KEY.flags(RO | ACCESS)] })
+        .complexity("O(N) where N is the number of bytes returned.")
+        .args(RANGE)
+        .reply(Schema::Bulk)
+}
 
 fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);

@@ -12,14 +12,14 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::handling::AckRule;
 use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, OW, RW, UPDATE, VARIABLE_FLAGS};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
 use crate::data::access::KEY;
 use crate::data::expire::{ExpiryUnit, GETEX_EXPIRATION};
 use crate::data::string::set_options::{
     Expiration, SetCondition, SetOptions, has_condition_or_get, parse_expires_at_ms, parse_getex,
     set_keys,
 };
-use crate::data::string::{get_string, kept_value, record_write, store, write_value};
+use crate::data::string::{get_string, kept_value, record_write, store, string_row, write_value};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -31,7 +31,7 @@ use larder_store::key::Key;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("set", set)
+    string_row("set", set)
         .arity(-3)
         .flags(WRITE | DENYOOM)
         .keys(&[KEY
@@ -41,7 +41,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .overwrites()
         .acks(AckRule::HeldIf(has_condition_or_get))
         .idempotent_if(|args| !has_condition_or_get(args))
-        .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
         .summary("Sets the value of a key, optionally with a condition and an expiration.")
@@ -78,12 +77,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ])
         .reply(Schema::OneOf(&[Schema::Ok, Schema::BulkOrNull]))
         .finish(),
-    Spec::new("setnx", setnx)
+    string_row("setnx", setnx)
         .arity(3)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(OW | INSERT)])
         .overwrites()
-        .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
         .summary("Sets the value of a key only if the key does not exist.")
@@ -91,41 +89,22 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .args(&[Arg::key("key", 0), Arg::string("value")])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("setex", setex)
-        .arity(4)
-        .flags(WRITE | DENYOOM)
-        .keys(&[KEY.flags(OW | UPDATE)])
-        .overwrites()
-        .acks(AckRule::Async)
-        .idempotent()
-        .group(CommandGroup::String)
+    setex_row("setex", setex)
         .since("2.0.0")
-        .complexity("O(1).")
         .summary("Sets the value and the time to live of a key in seconds.")
         .deprecated("2.6.12", "`SET` with the `EX` argument")
         .args(&[Arg::key("key", 0), Arg::integer("seconds"), Arg::string("value")])
-        .reply(Schema::Ok)
         .finish(),
-    Spec::new("psetex", psetex)
-        .arity(4)
-        .flags(WRITE | DENYOOM)
-        .keys(&[KEY.flags(OW | UPDATE)])
-        .overwrites()
-        .acks(AckRule::Async)
-        .idempotent()
-        .group(CommandGroup::String)
+    setex_row("psetex", psetex)
         .since("2.6.0")
-        .complexity("O(1).")
         .summary("Sets the value and the time to live of a key in milliseconds.")
         .deprecated("2.6.12", "`SET` with the `PX` argument")
         .args(&[Arg::key("key", 0), Arg::integer("milliseconds"), Arg::string("value")])
-        .reply(Schema::Ok)
         .finish(),
-    Spec::new("getset", getset)
+    string_row("getset", getset)
         .arity(3)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
         .summary("Sets the value of a key and returns the old one.")
@@ -133,23 +112,21 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .args(&[Arg::key("key", 0), Arg::string("value")])
         .reply(Schema::BulkOrNull)
         .finish(),
-    Spec::new("getex", getex)
+    string_row("getex", getex)
         .arity(-2)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE).notes("The command may change the expiration of the key.")])
         .idempotent()
-        .group(CommandGroup::String)
         .since("6.2.0")
         .complexity("O(1).")
         .summary("Returns the value of a key, and optionally sets or removes its expiration.")
         .args(&[Arg::key("key", 0), Arg::one_of("expiration", GETEX_EXPIRATION).optional()])
         .reply(Schema::BulkOrNull)
         .finish(),
-    Spec::new("getdel", getdel)
+    string_row("getdel", getdel)
         .arity(2)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | ACCESS | DELETE)])
-        .group(CommandGroup::String)
         .since("6.2.0")
         .complexity("O(1).")
         .summary("Returns the value of a key and deletes the key.")
@@ -169,6 +146,19 @@ pub(super) const SET_EXPIRATION: &[Arg] = &[
         .since("6.2.0"),
     Arg::flag("keepttl", "KEEPTTL").since("6.0.0"),
 ];
+
+/// Starts the row of SETEX or PSETEX.
+const fn setex_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    string_row(name, handler)
+        .arity(4)
+        .flags(WRITE | DENYOOM)
+        .keys(const { &[KEY.flags(OW | UPDATE)] })
+        .overwrites()
+        .acks(AckRule::Async)
+        .idempotent()
+        .complexity("O(1).")
+        .reply(Schema::Ok)
+}
 
 fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     // The usual write of a cache is SETEX by another name.

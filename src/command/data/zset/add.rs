@@ -3,12 +3,12 @@
 use smallvec::SmallVec;
 
 use crate::core::context::Cx;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, RW, UPDATE};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::{CreateMissing, KEY};
-use crate::data::zset::parse_number;
+use crate::data::zset::{parse_number, zset_row};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -18,11 +18,10 @@ use larder_store::value::zset::{AddOptions, SortedSet, ZaddOutcome};
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("zadd", zadd)
+    zset_row("zadd", zadd)
         .arity(-4)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | UPDATE)])
-        .group(CommandGroup::SortedSet)
         .since("1.2.0")
         .complexity("O(log(N)) for each member added, where N is the size of the sorted set.")
         .summary(
@@ -50,11 +49,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ])
         .reply(Schema::OneOf(&[Schema::Integer, Schema::DoubleOrNull]))
         .finish(),
-    Spec::new("zincrby", zincrby)
+    zset_row("zincrby", zincrby)
         .arity(4)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .group(CommandGroup::SortedSet)
         .since("1.2.0")
         .complexity("O(log(N)) where N is the size of the sorted set.")
         .summary("Increments the score of a member in a sorted set. A missing member counts as 0.")

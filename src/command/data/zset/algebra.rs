@@ -14,11 +14,13 @@ use crate::core::options::Options;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
 use crate::data::elements::{check_repeats, write_header};
 use crate::data::growth;
 use crate::data::parse::{parse_at_least, parse_choice};
-use crate::data::zset::{parse_number, store_members, to_small_bytes, write_member};
+use crate::data::zset::{
+    MEMBERS, WITHSCORES, parse_number, store_members, to_small_bytes, write_member, zset_row,
+};
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -32,84 +34,50 @@ use larder_store::value::zset::{SortedSetRef, sort};
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("zunion", zunion)
-        .arity(-3)
-        .flags(READONLY)
-        .keys(&[SOURCES])
-        .group(CommandGroup::SortedSet)
-        .since("6.2.0")
+    returning("zunion", zunion)
         .complexity(UNION_COMPLEXITY)
         .summary("Returns the union of sorted sets.")
         .args(&[NUMKEYS, Arg::key("key", 0).multiple(), WEIGHTS, AGGREGATE, WITHSCORES])
-        .reply(MEMBERS)
         .finish(),
-    Spec::new("zunionstore", zunionstore)
-        .arity(-4)
-        .flags(WRITE | DENYOOM)
-        .keys(&[DESTINATION, STORED_SOURCES])
-        .group(CommandGroup::SortedSet)
+    storing("zunionstore", zunionstore)
         .since("2.0.0")
         .complexity(UNION_COMPLEXITY)
         .summary("Stores the union of sorted sets in a key and returns its size.")
         .args(&[Arg::key("destination", 0), NUMKEYS, Arg::key("key", 1).multiple(), WEIGHTS, AGGREGATE])
-        .reply(Schema::Integer)
         .finish(),
-    Spec::new("zinter", zinter)
-        .arity(-3)
-        .flags(READONLY)
-        .keys(&[SOURCES])
-        .group(CommandGroup::SortedSet)
-        .since("6.2.0")
+    returning("zinter", zinter)
         .complexity(INTER_COMPLEXITY)
         .summary("Returns the intersection of sorted sets.")
         .args(&[NUMKEYS, Arg::key("key", 0).multiple(), WEIGHTS, AGGREGATE, WITHSCORES])
-        .reply(MEMBERS)
         .finish(),
-    Spec::new("zinterstore", zinterstore)
-        .arity(-4)
-        .flags(WRITE | DENYOOM)
-        .keys(&[DESTINATION, STORED_SOURCES])
-        .group(CommandGroup::SortedSet)
+    storing("zinterstore", zinterstore)
         .since("2.0.0")
         .complexity(INTER_COMPLEXITY)
         .summary("Stores the intersection of sorted sets in a key and returns its size.")
         .args(&[Arg::key("destination", 0), NUMKEYS, Arg::key("key", 1).multiple(), WEIGHTS, AGGREGATE])
-        .reply(Schema::Integer)
         .finish(),
-    Spec::new("zintercard", zintercard)
+    zset_row("zintercard", zintercard)
         .arity(-3)
         .flags(READONLY)
         .keys(&[SOURCES])
-        .group(CommandGroup::SortedSet)
         .since("7.0.0")
         .complexity("O(N*K) where N is the size of the smallest set and K is the number of sets.")
         .summary("Returns the size of the intersection of sorted sets, up to a limit.")
         .args(&[NUMKEYS, Arg::key("key", 0).multiple(), Arg::integer("limit").token("LIMIT").optional()])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("zdiff", zdiff)
-        .arity(-3)
-        .flags(READONLY)
-        .keys(&[SOURCES])
-        .group(CommandGroup::SortedSet)
-        .since("6.2.0")
+    returning("zdiff", zdiff)
         .complexity(DIFF_COMPLEXITY)
         .summary("Returns the difference of the first sorted set and the others.")
         .args(&[NUMKEYS, Arg::key("key", 0).multiple(), WITHSCORES])
-        .reply(MEMBERS)
         .finish(),
-    Spec::new("zdiffstore", zdiffstore)
-        .arity(-4)
-        .flags(WRITE | DENYOOM)
-        .keys(&[DESTINATION, STORED_SOURCES])
-        .group(CommandGroup::SortedSet)
+    storing("zdiffstore", zdiffstore)
         .since("6.2.0")
         .complexity(DIFF_COMPLEXITY)
         .summary(
             "Stores the difference of the first sorted set and the others in a key, and returns its size.",
         )
         .args(&[Arg::key("destination", 0), NUMKEYS, Arg::key("key", 1).multiple()])
-        .reply(Schema::Integer)
         .finish(),
 ];
 
@@ -134,11 +102,25 @@ const AGGREGATE: Arg = Arg::one_of(
 )
 .token("AGGREGATE")
 .optional();
-const WITHSCORES: Arg = Arg::flag("withscores", "WITHSCORES").optional();
-const MEMBERS: Schema = Schema::OneOf(&[
-    Schema::Array(&Schema::Bulk),
-    Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Double])),
-]);
+
+/// Starts the row of an operation that returns its result.
+const fn returning(name: &'static str, handler: Handler) -> SpecBuilder {
+    zset_row(name, handler)
+        .arity(-3)
+        .flags(READONLY)
+        .keys(&[SOURCES])
+        .since("6.2.0")
+        .reply(MEMBERS)
+}
+
+/// Starts the row of an operation that stores its result.
+const fn storing(name: &'static str, handler: Handler) -> SpecBuilder {
+    zset_row(name, handler)
+        .arity(-4)
+        .flags(WRITE | DENYOOM)
+        .keys(&[DESTINATION, STORED_SOURCES])
+        .reply(Schema::Integer)
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ZsetOperation {

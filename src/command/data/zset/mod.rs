@@ -15,6 +15,8 @@
 //! errors or count as 0, as in Redis.
 
 use crate::core::context::Cx;
+use crate::core::spec::arg::Arg;
+use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::elements::{write_element, write_header};
 use crate::data::parse::{parse_integer, until_nul};
 use larder_base::num::long_double::{self, ParsedDecimal};
@@ -22,6 +24,7 @@ use larder_base::num::parse_f64;
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
+use larder_resp::reply_schema::Schema;
 use larder_store::key::Key;
 use larder_store::value::Typed;
 use larder_store::value::listpack::Element;
@@ -37,6 +40,18 @@ pub(crate) mod random;
 pub(crate) mod range;
 pub(crate) mod read;
 pub(crate) mod remove;
+
+const WITHSCORES: Arg = Arg::flag("withscores", "WITHSCORES").optional();
+/// Members. With scores, RESP3 has a pair for each.
+const MEMBERS: Schema = Schema::OneOf(&[
+    Schema::Array(&Schema::Bulk),
+    Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Double])),
+]);
+
+/// Starts the row of a command on sorted sets.
+const fn zset_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler).group(CommandGroup::SortedSet)
+}
 
 /// Parses a score or another floating-point number: the formats of [`parse_f64`], and hexadecimal
 /// ones as in C.

@@ -6,10 +6,11 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{BLOCKING, FAST, WRITE};
 use crate::core::spec::handling::{PopRule, TimeoutArg};
 use crate::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
 use crate::data::access::{CreateMissing, KEY};
-use crate::data::elements::{MultiPop, block, write_element};
+use crate::data::elements::{COUNT, MultiPop, block, write_element};
 use crate::data::parse::parse_at_least;
+use crate::data::zset::zset_row;
 use crate::dispatch::block_client;
 use larder_hub::clients::blocked::WaitKind;
 use larder_hub::pubsub::keyspace_events::EventClass;
@@ -23,80 +24,36 @@ use larder_store::value::zset::SortedSet;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("zpopmin", zpopmin)
-        .arity(-2)
-        .flags(WRITE | FAST)
-        .keys(&[KEY.flags(RW | ACCESS | DELETE)])
-        .group(CommandGroup::SortedSet)
-        .since("5.0.0")
-        .complexity(
-            "O(log(N)*M) where N is the size of the sorted set and M is the number of members removed.",
-        )
+    pop_row("zpopmin", zpopmin)
         .summary("Removes and returns the lowest-scored members of a sorted set.")
-        .args(&[Arg::key("key", 0), Arg::integer("count").optional()])
-        .reply(POPPED)
         .finish(),
-    Spec::new("zpopmax", zpopmax)
-        .arity(-2)
-        .flags(WRITE | FAST)
-        .keys(&[KEY.flags(RW | ACCESS | DELETE)])
-        .group(CommandGroup::SortedSet)
-        .since("5.0.0")
-        .complexity(
-            "O(log(N)*M) where N is the size of the sorted set and M is the number of members removed.",
-        )
+    pop_row("zpopmax", zpopmax)
         .summary("Removes and returns the highest-scored members of a sorted set.")
-        .args(&[Arg::key("key", 0), Arg::integer("count").optional()])
-        .reply(POPPED)
         .finish(),
-    Spec::new("zmpop", zmpop)
+    zset_row("zmpop", zmpop)
         .arity(-4)
         .flags(WRITE)
         .keys(&[KeySpec::key_num(1, 0, 1, 1).flags(RW | ACCESS | DELETE)])
-        .group(CommandGroup::SortedSet)
         .since("7.0.0")
         .complexity("O(K+M*log(N)) with K keys, N members in the sorted set and M members removed.")
         .summary("Pops the lowest- or highest-scored members of the first non-empty sorted set.")
         .args(&[Arg::integer("numkeys"), Arg::key("key", 0).multiple(), WHERE, COUNT])
         .reply(POPPED_OF)
         .finish(),
-    Spec::new("bzpopmin", bzpopmin)
-        .arity(-3)
-        .flags(WRITE | BLOCKING | FAST)
-        .keys(&[KeySpec::range(1, -2, 1).flags(RW | ACCESS | DELETE)])
-        .group(CommandGroup::SortedSet)
-        .since("5.0.0")
-        .blocking(WaitKind::SortedSet, TimeoutArg::Last)
-        .pops(PopRule::SortedSet)
-        .complexity("O(log(N)) where N is the size of the sorted set.")
+    blocking_pop_row("bzpopmin", bzpopmin)
         .summary(
             "Pops the lowest-scored member of the first non-empty sorted set, blocking if all are empty.",
         )
-        .history(&[("6.0.0", "Added support for fractions of a second in the timeout.")])
-        .args(&[Arg::key("key", 0).multiple(), Arg::double("timeout")])
-        .reply(POPPED_ONE_OF)
         .finish(),
-    Spec::new("bzpopmax", bzpopmax)
-        .arity(-3)
-        .flags(WRITE | BLOCKING | FAST)
-        .keys(&[KeySpec::range(1, -2, 1).flags(RW | ACCESS | DELETE)])
-        .group(CommandGroup::SortedSet)
-        .since("5.0.0")
-        .blocking(WaitKind::SortedSet, TimeoutArg::Last)
-        .pops(PopRule::SortedSet)
-        .complexity("O(log(N)) where N is the size of the sorted set.")
+    blocking_pop_row("bzpopmax", bzpopmax)
         .summary(
             "Pops the highest-scored member of the first non-empty sorted set, blocking if all are empty.",
         )
-        .history(&[("6.0.0", "Added support for fractions of a second in the timeout.")])
-        .args(&[Arg::key("key", 0).multiple(), Arg::double("timeout")])
-        .reply(POPPED_ONE_OF)
         .finish(),
-    Spec::new("bzmpop", bzmpop)
+    zset_row("bzmpop", bzmpop)
         .arity(-5)
         .flags(WRITE | BLOCKING)
         .keys(&[KeySpec::key_num(2, 0, 1, 1).flags(RW | ACCESS | DELETE)])
-        .group(CommandGroup::SortedSet)
         .since("7.0.0")
         .blocking(WaitKind::SortedSet, TimeoutArg::First)
         .pops(PopRule::SortedSet)
@@ -108,7 +65,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
 ];
 
 const WHERE: Arg = Arg::one_of("where", &[Arg::flag("min", "MIN"), Arg::flag("max", "MAX")]);
-const COUNT: Arg = Arg::integer("count").token("COUNT").optional();
 
 const PAIRS: Schema = Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Double]));
 /// A flat array, or an array of pairs in RESP3 with a count.
@@ -122,6 +78,38 @@ const POPPED_ONE_OF: Schema = Schema::OneOf(&[
     Schema::Null,
     Schema::Tuple(&[Schema::Bulk, Schema::Bulk, Schema::Double]),
 ]);
+
+/// Starts the row of ZPOPMIN or ZPOPMAX.
+const fn pop_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    zset_row(name, handler)
+        .arity(-2)
+        .flags(WRITE | FAST)
+        .keys(const { &[KEY.flags(RW | ACCESS | DELETE)] })
+        .since("5.0.0")
+        .complexity(
+            "O(log(N)*M) where N is the size of the sorted set and M is the number of members removed.",
+        )
+        .args(const { &[Arg::key("key", 0), Arg::integer("count").optional()] })
+        .reply(POPPED)
+}
+
+/// Starts the row of BZPOPMIN or BZPOPMAX.
+const fn blocking_pop_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    zset_row(name, handler)
+        .arity(-3)
+        .flags(WRITE | BLOCKING | FAST)
+        .keys(const { &[KeySpec::range(1, -2, 1).flags(RW | ACCESS | DELETE)] })
+        .since("5.0.0")
+        .blocking(WaitKind::SortedSet, TimeoutArg::Last)
+        .pops(PopRule::SortedSet)
+        .complexity("O(log(N)) where N is the size of the sorted set.")
+        .history(&[(
+            "6.0.0",
+            "Added support for fractions of a second in the timeout.",
+        )])
+        .args(const { &[Arg::key("key", 0).multiple(), Arg::double("timeout")] })
+        .reply(POPPED_ONE_OF)
+}
 
 /// The end from which members are popped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,16 +3,16 @@
 use std::collections::HashSet;
 
 use crate::core::context::Cx;
+use crate::core::spec::Spec;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{ACCESS, RO};
-use crate::core::spec::{CommandGroup, Spec};
 use crate::data::access::KEY;
 use crate::data::elements::{
     RandomCount, ScanOptions, scan_position, write_element, write_element_or_null, write_header,
     write_repeated, write_scan,
 };
-use crate::data::zset::{write_member, write_members};
+use crate::data::zset::{WITHSCORES, write_member, write_members, zset_row};
 use larder_base::num::DoubleText;
 use larder_base::rng::Rng;
 use larder_resp::args::Args;
@@ -23,25 +23,17 @@ use larder_store::value::zset::SortedSet;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("zrandmember", zrandmember)
+    zset_row("zrandmember", zrandmember)
         .arity(-2)
         .flags(READONLY)
         .keys(&[KEY.flags(RO | ACCESS)])
         .tips(&["nondeterministic_output"])
-        .group(CommandGroup::SortedSet)
         .since("6.2.0")
         .complexity("O(N) where N is the number of members returned.")
         .summary("Returns random members of a sorted set. A negative count allows repetitions.")
         .args(&[
             Arg::key("key", 0),
-            Arg::block(
-                "options",
-                &[
-                    Arg::integer("count"),
-                    Arg::flag("withscores", "WITHSCORES").optional(),
-                ],
-            )
-            .optional(),
+            Arg::block("options", &[Arg::integer("count"), WITHSCORES]).optional(),
         ])
         .reply(Schema::OneOf(&[
             Schema::BulkOrNull,
@@ -49,12 +41,11 @@ pub(crate) const COMMANDS: &[Spec] = &[
             Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Double])),
         ]))
         .finish(),
-    Spec::new("zscan", zscan)
+    zset_row("zscan", zscan)
         .arity(-3)
         .flags(READONLY)
         .keys(&[KEY.flags(RO | ACCESS)])
         .tips(&["nondeterministic_output"])
-        .group(CommandGroup::SortedSet)
         .since("2.8.0")
         .complexity("O(1) for each call, and O(N) for a complete iteration over N members.")
         .summary("Iterates over the members and scores of a sorted set.")

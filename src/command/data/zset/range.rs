@@ -6,12 +6,12 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
 use crate::data::access::KEY;
 use crate::data::elements::resolve_range;
 use crate::data::zset::{
-    parse_lex_range, parse_rank_range, parse_score_range, store_members, to_small_bytes,
-    write_members,
+    MEMBERS, WITHSCORES, parse_lex_range, parse_rank_range, parse_score_range, store_members,
+    to_small_bytes, write_members, zset_row,
 };
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
@@ -21,13 +21,8 @@ use larder_store::value::zset::{LexRange, ScoreRange, SortedSet, SortedSetRef};
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("zrange", zrange)
-        .arity(-4)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::SortedSet)
+    range_row("zrange", zrange)
         .since("1.2.0")
-        .complexity(COMPLEXITY)
         .summary("Returns the members of a sorted set within a range of ranks, scores or members.")
         .history(&[("6.2.0", "Added the `REV`, `BYSCORE`, `BYLEX` and `LIMIT` options.")])
         .args(&[
@@ -41,77 +36,51 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ])
         .reply(MEMBERS)
         .finish(),
-    Spec::new("zrevrange", zrevrange)
-        .arity(-4)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::SortedSet)
+    range_row("zrevrange", zrevrange)
         .since("1.2.0")
         .deprecated("6.2.0", "`ZRANGE` with the `REV` argument")
-        .complexity(COMPLEXITY)
         .summary("Returns the members of a sorted set within a range of ranks, in reverse order.")
         .args(&[Arg::key("key", 0), Arg::integer("start"), Arg::integer("stop"), WITHSCORES])
         .reply(MEMBERS)
         .finish(),
-    Spec::new("zrangebyscore", zrangebyscore)
-        .arity(-4)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::SortedSet)
+    range_row("zrangebyscore", zrangebyscore)
         .since("1.0.5")
         .deprecated("6.2.0", "`ZRANGE` with the `BYSCORE` argument")
-        .complexity(COMPLEXITY)
         .summary("Returns the members of a sorted set within a range of scores.")
         .history(&[("2.0.0", "Added the `WITHSCORES` option.")])
         .args(&[Arg::key("key", 0), Arg::double("min"), Arg::double("max"), WITHSCORES.since("2.0.0"), LIMIT])
         .reply(MEMBERS)
         .finish(),
-    Spec::new("zrevrangebyscore", zrevrangebyscore)
-        .arity(-4)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::SortedSet)
+    range_row("zrevrangebyscore", zrevrangebyscore)
         .since("2.2.0")
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")
-        .complexity(COMPLEXITY)
         .summary("Returns the members of a sorted set within a range of scores, in reverse order.")
         .history(&[("2.1.6", "Added exclusive ranges.")])
         .args(&[Arg::key("key", 0), Arg::double("max"), Arg::double("min"), WITHSCORES, LIMIT])
         .reply(MEMBERS)
         .finish(),
-    Spec::new("zrangebylex", zrangebylex)
-        .arity(-4)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::SortedSet)
+    range_row("zrangebylex", zrangebylex)
         .since("2.8.9")
         .deprecated("6.2.0", "`ZRANGE` with the `BYLEX` argument")
-        .complexity(COMPLEXITY)
         .summary(
             "Returns the members of a sorted set within a lexicographical range. All scores must be equal.",
         )
         .args(&[Arg::key("key", 0), Arg::string("min"), Arg::string("max"), LIMIT])
         .reply(Schema::Array(&Schema::Bulk))
         .finish(),
-    Spec::new("zrevrangebylex", zrevrangebylex)
-        .arity(-4)
-        .flags(READONLY)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::SortedSet)
+    range_row("zrevrangebylex", zrevrangebylex)
         .since("2.8.9")
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")
-        .complexity(COMPLEXITY)
         .summary(
             "Returns the members within a lexicographical range in reverse order. All scores must be equal.",
         )
         .args(&[Arg::key("key", 0), Arg::string("max"), Arg::string("min"), LIMIT])
         .reply(Schema::Array(&Schema::Bulk))
         .finish(),
-    Spec::new("zrangestore", zrangestore)
+    zset_row("zrangestore", zrangestore)
         .arity(-5)
         .flags(WRITE | DENYOOM)
         .keys(&[KeySpec::at(1).flags(OW | UPDATE), KeySpec::at(2).flags(RO | ACCESS)])
-        .group(CommandGroup::SortedSet)
         .since("6.2.0")
         .complexity(
             "O(log(N)+M*log(M)) where N is the size of the sorted set and M is the number of members stored.",
@@ -132,7 +101,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
 
 const COMPLEXITY: &str =
     "O(log(N)+M) where N is the size of the sorted set and M is the number of members returned.";
-const WITHSCORES: Arg = Arg::flag("withscores", "WITHSCORES").optional();
 const LIMIT: Arg = Arg::block("limit", &[Arg::integer("offset"), Arg::integer("count")])
     .token("LIMIT")
     .optional();
@@ -141,11 +109,15 @@ const SORT_BY: Arg = Arg::one_of(
     &[Arg::flag("byscore", "BYSCORE"), Arg::flag("bylex", "BYLEX")],
 )
 .optional();
-/// Members. With scores, RESP3 has a pair for each.
-const MEMBERS: Schema = Schema::OneOf(&[
-    Schema::Array(&Schema::Bulk),
-    Schema::Array(&Schema::Tuple(&[Schema::Bulk, Schema::Double])),
-]);
+
+/// Starts the row of a command that returns a range.
+const fn range_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    zset_row(name, handler)
+        .arity(-4)
+        .flags(READONLY)
+        .keys(const { &[KEY.flags(RO | ACCESS)] })
+        .complexity(COMPLEXITY)
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RangeBy {

@@ -4,9 +4,9 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, READONLY};
 use crate::core::spec::key_spec::{ACCESS, RO};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
 use crate::data::access::KEY;
-use crate::data::zset::{parse_lex_range, parse_score_range};
+use crate::data::zset::{parse_lex_range, parse_score_range, zset_row};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
@@ -14,86 +14,53 @@ use larder_store::value::zset::{SortedSet, SortedSetRef};
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("zcard", zcard)
+    zset_row("zcard", zcard)
         .arity(2)
         .flags(READONLY | FAST)
         .keys(&[KEY.flags(RO)])
         .shares_locks()
-        .group(CommandGroup::SortedSet)
         .since("1.2.0")
         .complexity("O(1).")
         .summary("Returns the number of members in a sorted set.")
         .args(&[Arg::key("key", 0)])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("zscore", zscore)
+    zset_row("zscore", zscore)
         .arity(3)
         .flags(READONLY | FAST)
         .keys(&[KEY.flags(RO | ACCESS)])
         .shares_locks()
-        .group(CommandGroup::SortedSet)
         .since("1.2.0")
         .complexity("O(1).")
         .summary("Returns the score of a member in a sorted set.")
         .args(&[Arg::key("key", 0), Arg::string("member")])
         .reply(Schema::DoubleOrNull)
         .finish(),
-    Spec::new("zmscore", zmscore)
+    zset_row("zmscore", zmscore)
         .arity(-3)
         .flags(READONLY | FAST)
         .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::SortedSet)
         .since("6.2.0")
         .complexity("O(N) where N is the number of members requested.")
         .summary("Returns the scores of members in a sorted set, null for each missing one.")
         .args(&[Arg::key("key", 0), Arg::string("member").multiple()])
         .reply(Schema::Array(&Schema::DoubleOrNull))
         .finish(),
-    Spec::new("zrank", zrank)
-        .arity(-3)
-        .flags(READONLY | FAST)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::SortedSet)
-        .since("2.0.0")
-        .complexity("O(log(N)) where N is the size of the sorted set.")
+    rank_row("zrank", zrank)
         .summary("Returns the rank of a member, ordered from the lowest to the highest score.")
-        .history(&[("7.2.0", "Added the `WITHSCORE` option.")])
-        .args(RANK_ARGS)
-        .reply(RANK_REPLY)
         .finish(),
-    Spec::new("zrevrank", zrevrank)
-        .arity(-3)
-        .flags(READONLY | FAST)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::SortedSet)
-        .since("2.0.0")
-        .complexity("O(log(N)) where N is the size of the sorted set.")
+    rank_row("zrevrank", zrevrank)
         .summary("Returns the rank of a member, ordered from the highest to the lowest score.")
-        .history(&[("7.2.0", "Added the `WITHSCORE` option.")])
-        .args(RANK_ARGS)
-        .reply(RANK_REPLY)
         .finish(),
-    Spec::new("zcount", zcount)
-        .arity(4)
-        .flags(READONLY | FAST)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::SortedSet)
+    count_row("zcount", zcount)
         .since("2.0.0")
-        .complexity("O(log(N)) where N is the size of the sorted set.")
         .summary("Returns the number of members within a range of scores.")
         .args(&[Arg::key("key", 0), Arg::double("min"), Arg::double("max")])
-        .reply(Schema::Integer)
         .finish(),
-    Spec::new("zlexcount", zlexcount)
-        .arity(4)
-        .flags(READONLY | FAST)
-        .keys(&[KEY.flags(RO | ACCESS)])
-        .group(CommandGroup::SortedSet)
+    count_row("zlexcount", zlexcount)
         .since("2.8.9")
-        .complexity("O(log(N)) where N is the size of the sorted set.")
         .summary("Returns the number of members within a lexicographical range. All scores must be equal.")
         .args(&[Arg::key("key", 0), Arg::string("min"), Arg::string("max")])
-        .reply(Schema::Integer)
         .finish(),
 ];
 
@@ -110,6 +77,29 @@ const RANK_REPLY: Schema = Schema::OneOf(&[
     Schema::Null,
     Schema::Tuple(&[Schema::Integer, Schema::Double]),
 ]);
+
+/// Starts the row of ZRANK or ZREVRANK.
+const fn rank_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    zset_row(name, handler)
+        .arity(-3)
+        .flags(READONLY | FAST)
+        .keys(const { &[KEY.flags(RO | ACCESS)] })
+        .since("2.0.0")
+        .complexity("O(log(N)) where N is the size of the sorted set.")
+        .history(&[("7.2.0", "Added the `WITHSCORE` option.")])
+        .args(RANK_ARGS)
+        .reply(RANK_REPLY)
+}
+
+/// Starts the row of a command that counts the members in a range.
+const fn count_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    zset_row(name, handler)
+        .arity(4)
+        .flags(READONLY | FAST)
+        .keys(const { &[KEY.flags(RO | ACCESS)] })
+        .complexity("O(log(N)) where N is the size of the sorted set.")
+        .reply(Schema::Integer)
+}
 
 /// Looks up a sorted set for reading.
 fn find<'d>(cx: &'d mut Cx<'_>, key: &[u8]) -> Result<Option<SortedSetRef<'d>>, Error> {

@@ -6,10 +6,10 @@ use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{FAST, WRITE};
 use crate::core::spec::key_spec::{DELETE, RW};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::core::spec::{Handler, Spec, SpecBuilder};
 use crate::data::access::{CreateMissing, KEY};
 use crate::data::elements::resolve_range;
-use crate::data::zset::{parse_lex_range, parse_rank_range, parse_score_range};
+use crate::data::zset::{parse_lex_range, parse_rank_range, parse_score_range, zset_row};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -19,11 +19,10 @@ use larder_store::value::zset::{SortedSet, SortedSetRef};
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
-    Spec::new("zrem", zrem)
+    zset_row("zrem", zrem)
         .arity(-3)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | DELETE)])
-        .group(CommandGroup::SortedSet)
         .since("1.2.0")
         .complexity(
             "O(M*log(N)) where N is the size of the sorted set and M is the number of members to remove.",
@@ -33,46 +32,34 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .args(&[Arg::key("key", 0), Arg::string("member").multiple()])
         .reply(Schema::Integer)
         .finish(),
-    Spec::new("zremrangebyrank", zremrangebyrank)
-        .arity(4)
-        .flags(WRITE)
-        .keys(&[KEY.flags(RW | DELETE)])
-        .group(CommandGroup::SortedSet)
+    range_row("zremrangebyrank", zremrangebyrank)
         .since("2.0.0")
-        .complexity(
-            "O(log(N)+M) where N is the size of the sorted set and M is the number of members removed.",
-        )
         .summary("Removes the members within a range of ranks and returns their number.")
         .args(&[Arg::key("key", 0), Arg::integer("start"), Arg::integer("stop")])
-        .reply(Schema::Integer)
         .finish(),
-    Spec::new("zremrangebyscore", zremrangebyscore)
-        .arity(4)
-        .flags(WRITE)
-        .keys(&[KEY.flags(RW | DELETE)])
-        .group(CommandGroup::SortedSet)
+    range_row("zremrangebyscore", zremrangebyscore)
         .since("1.2.0")
-        .complexity(
-            "O(log(N)+M) where N is the size of the sorted set and M is the number of members removed.",
-        )
         .summary("Removes the members within a range of scores and returns their number.")
         .args(&[Arg::key("key", 0), Arg::double("min"), Arg::double("max")])
-        .reply(Schema::Integer)
         .finish(),
-    Spec::new("zremrangebylex", zremrangebylex)
+    range_row("zremrangebylex", zremrangebylex)
+        .since("2.8.9")
+        .summary("Removes the members within a lexicographical range. All scores must be equal.")
+        .args(&[Arg::key("key", 0), Arg::string("min"), Arg::string("max")])
+        .finish(),
+];
+
+/// Starts the row of a command that removes a range.
+const fn range_row(name: &'static str, handler: Handler) -> SpecBuilder {
+    zset_row(name, handler)
         .arity(4)
         .flags(WRITE)
-        .keys(&[KEY.flags(RW | DELETE)])
-        .group(CommandGroup::SortedSet)
-        .since("2.8.9")
+        .keys(const { &[KEY.flags(RW | DELETE)] })
         .complexity(
             "O(log(N)+M) where N is the size of the sorted set and M is the number of members removed.",
         )
-        .summary("Removes the members within a lexicographical range. All scores must be equal.")
-        .args(&[Arg::key("key", 0), Arg::string("min"), Arg::string("max")])
         .reply(Schema::Integer)
-        .finish(),
-];
+}
 
 fn zrem(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     remove(cx, &args[1], "zrem", |set| {
