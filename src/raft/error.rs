@@ -47,3 +47,10 @@ pub enum ConsensusError {
     #[error("raft failed: {0}")]
     Raft(String),
 }
+
+impl ConsensusError {
+    /// Wraps an error of openraft.
+    pub(crate) fn raft(error: impl ToString) -> Self {
+        Self::Raft(error.to_string())
+    }
+}

@@ -1,8 +1,8 @@
 //! Incoming Raft messages: passed to openraft in their generation, or refused.
 
-use super::network::{
-    ELECTION_IN_PROGRESS, RaftMessage, RaftReply, RaftRequest, decode_message, encode_reply,
-};
+use std::error::Error;
+
+use super::network::{ELECTION_IN_PROGRESS, RaftReply, RaftRequest, decode_message, encode_reply};
 use super::{Consensus, ConsensusError};
 use crate::state_file::StoredSnapshot;
 use crate::state_machine::to_raft_snapshot;
@@ -15,32 +15,23 @@ impl Consensus {
     /// response. Any bytes get a response.
     pub fn handle<'a>(&'a self, body: &'a [u8]) -> BoxFuture<'a, Vec<u8>> {
         Box::pin(async move {
-            let reply = match decode_message(body) {
-                Ok(message) => self
-                    .dispatch(message)
-                    .await
-                    .unwrap_or_else(RaftReply::Refused),
-                Err(error) => RaftReply::Refused(error.to_string()),
-            };
-            encode_reply(&reply)
+            let reply = self.dispatch(body).await;
+            encode_reply(&reply.unwrap_or_else(|reason| RaftReply::Refused(reason.to_string())))
         })
     }
 
-    async fn dispatch(&self, message: RaftMessage) -> Result<RaftReply, String> {
+    /// An error is the reason to refuse the message.
+    async fn dispatch(&self, body: &[u8]) -> Result<RaftReply, Box<dyn Error + Send + Sync>> {
+        let message = decode_message(body)?;
         if message.to != self.id() {
-            return Err("the message is for another node".to_owned());
+            return Err("the message is for another node".into());
         }
 
         if message.generation > self.generation() && message.request.is_from_leader() {
-            self.join_generation(message.generation)
-                .await
-                .map_err(|error| error.to_string())?;
+            self.join_generation(message.generation).await?;
         }
         if message.generation != self.generation() {
-            return Err(format!(
-                "the message is of generation {}",
-                message.generation
-            ));
+            return Err(format!("the message is of generation {}", message.generation).into());
         }
 
         let raft = self.raft();
@@ -60,58 +51,39 @@ impl Consensus {
 
         let reply = match message.request {
             RaftRequest::Append(append) => {
-                let appended = self.with_rng_seed(raft.append_entries(append)).await;
-                appended.map(|result| RaftReply::Append(result.map_err(StreamAppendError::from)))
+                let appended = self.with_rng_seed(raft.append_entries(append)).await?;
+                RaftReply::Append(appended.map_err(StreamAppendError::from))
             }
             RaftRequest::PreVote(vote) => {
                 let response = self.with_rng_seed(raft.pre_vote(vote)).await;
                 // Checked afterwards, because the request may have waited for the write of a vote.
                 let pause = self.shared.timing.election_timeout_min();
                 if self.shared.storage.has_voted_within(pause) {
-                    return Err(ELECTION_IN_PROGRESS.to_owned());
+                    return Err(ELECTION_IN_PROGRESS.into());
                 }
-                response.map(vote_reply)
+                vote_reply(response?)
             }
-            RaftRequest::Vote(vote) => self.with_rng_seed(raft.vote(vote)).await.map(vote_reply),
+            RaftRequest::Vote(vote) => vote_reply(self.with_rng_seed(raft.vote(vote)).await?),
             RaftRequest::Snapshot { vote, meta, table } => {
                 let snapshot = to_raft_snapshot(StoredSnapshot { meta, table });
-                let installed = self
-                    .with_rng_seed(raft.install_full_snapshot(vote, snapshot))
-                    .await;
-                return self.note_leader_message(
-                    is_from_leader,
-                    installed
-                        .map(RaftReply::Snapshot)
-                        .map_err(|error| error.to_string()),
-                );
+                let installing = self.with_rng_seed(raft.install_full_snapshot(vote, snapshot));
+                RaftReply::Snapshot(installing.await?)
             }
             RaftRequest::Transfer(transfer) => {
-                let taken = self
-                    .with_rng_seed(raft.handle_transfer_leader(transfer))
-                    .await;
-                return taken
-                    .map(RaftReply::Transfer)
-                    .map_err(|error| error.to_string());
+                let taking = self.with_rng_seed(raft.handle_transfer_leader(transfer));
+                RaftReply::Transfer(taking.await?)
             }
         };
 
-        self.note_leader_message(is_from_leader, reply.map_err(|error| error.to_string()))
-    }
-
-    /// Notes a message of a leader, unless this node knows a later leader.
-    fn note_leader_message(
-        &self,
-        is_from_leader: bool,
-        reply: Result<RaftReply, String>,
-    ) -> Result<RaftReply, String> {
+        // The message of a leader is noted, unless this node knows a later leader.
         let is_late = matches!(
-            &reply,
-            Err(_) | Ok(RaftReply::Append(Err(StreamAppendError::HigherVote(_))))
+            reply,
+            RaftReply::Append(Err(StreamAppendError::HigherVote(_)))
         );
         if is_from_leader && !is_late {
             self.shared.contact.notify_one();
         }
-        reply
+        Ok(reply)
     }
 
     /// Joins a later generation, which a leader or a slot table has announced. Votes in earlier

@@ -170,15 +170,16 @@ pub enum ConfirmError {
 #[derive(Clone)]
 pub struct Consensus {
     shared: Arc<RaftInner>,
+    core: Arc<RwLock<RaftCore>>,
 }
 
+/// The state that outlasts the generations. The tasks of each [`RaftCore`] share it.
 struct RaftInner {
     id: NodeId,
     storage: RaftStorage,
     transport: Arc<dyn RaftTransport>,
     timing: Timing,
     rng: Mutex<Rng>,
-    core: RwLock<RaftCore>,
     /// Held while Raft restarts in another generation.
     replace_lock: tokio::sync::Mutex<()>,
     /// Held while voters are replaced.
@@ -191,9 +192,34 @@ struct RaftInner {
     status: watch::Sender<RaftStatus>,
     /// Notified when a leader's message is accepted, and when a quorum has confirmed this node as
     /// the leader.
-    contact: Arc<Notify>,
-    leader_contacts: Arc<LeaderContacts>,
-    round_trips: Arc<RoundTrips>,
+    contact: Notify,
+    leader_contacts: LeaderContacts,
+    round_trips: RoundTrips,
+}
+
+impl RaftInner {
+    /// Starts openraft in the generation of the storage.
+    async fn start_core(self: &Arc<Self>) -> Result<RaftCore, ConsensusError> {
+        let seed = self.rng.lock().next_u64();
+        let config = self.timing.config().validate();
+        let config = Arc::new(config.map_err(ConsensusError::raft)?);
+        let generation = self.storage.generation();
+        let network = PeerClientFactory {
+            shared: Arc::clone(self),
+            generation,
+        };
+        let machine = TableStateMachine::new(self.storage.clone(), self.table.clone());
+
+        let starting = Raft::new(self.id, config, network, self.storage.log(), machine);
+        let started = RaftRuntime::scope(seed, starting).await;
+        let raft = started.map_err(ConsensusError::raft)?;
+        let watcher = status::watch_metrics(raft.clone(), generation, Arc::clone(self));
+        Ok(RaftCore {
+            raft,
+            generation,
+            watcher,
+        })
+    }
 }
 
 /// The openraft instance of one generation, and the task that watches its metrics.
@@ -220,55 +246,28 @@ impl Consensus {
         transport: Arc<dyn RaftTransport>,
         timing: Timing,
         clock: Clock,
-        mut rng: Rng,
+        rng: Rng,
     ) -> BoxFuture<'static, Result<Self, ConsensusError>> {
         Box::pin(async move {
             let (id, _) = storage.identity();
-            let table = watch::Sender::new(Arc::<SlotTable>::default());
-            let status = watch::Sender::new(RaftStatus::default());
-            let contact = Arc::new(Notify::new());
-            let leader_contacts = Arc::new(LeaderContacts::new(clock));
-            let round_trips = Arc::new(RoundTrips::default());
-
-            let parts = CoreParts {
-                id,
-                storage: &storage,
-                transport: &transport,
-                timing,
-                table: &table,
-                leader_contacts: &leader_contacts,
-                round_trips: &round_trips,
-            };
-            let raft = RaftRuntime::scope(rng.next_u64(), parts.start()).await?;
-            let generation = storage.generation();
-            let watcher =
-                status::watch_metrics(&raft, id, generation, timing, &storage, &status, &contact);
-            let core = RwLock::new(RaftCore {
-                raft,
-                generation,
-                watcher,
-            });
-
-            let shared = RaftInner {
+            let shared = Arc::new(RaftInner {
                 id,
                 storage,
                 transport,
                 timing,
                 rng: Mutex::new(rng),
-                core,
                 replace_lock: tokio::sync::Mutex::new(()),
                 reconfigure_lock: tokio::sync::Mutex::new(()),
                 settings_lock: tokio::sync::Mutex::new(()),
                 unreachable: Arc::default(),
-                table,
-                status,
-                contact,
-                leader_contacts,
-                round_trips,
-            };
-            Ok(Self {
-                shared: Arc::new(shared),
-            })
+                table: watch::Sender::default(),
+                status: watch::Sender::default(),
+                contact: Notify::new(),
+                leader_contacts: LeaderContacts::new(clock),
+                round_trips: RoundTrips::default(),
+            });
+            let core = Arc::new(RwLock::new(shared.start_core().await?));
+            Ok(Self { shared, core })
         })
     }
 
@@ -314,7 +313,7 @@ impl Consensus {
             match self.with_rng_seed(raft.initialize(voters)).await {
                 // "Not allowed" means that the consensus has started already.
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-                Err(error) => Err(ConsensusError::Raft(error.to_string())),
+                Err(error) => Err(ConsensusError::raft(error)),
             }
         })
     }
@@ -441,7 +440,7 @@ impl Consensus {
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let raft = self.raft();
-            self.shared.core.read().watcher.abort();
+            self.core.read().watcher.abort();
             let _ = self.with_rng_seed(raft.shutdown()).await;
             self.shared.status.send_modify(|status| {
                 *status = RaftStatus {
@@ -532,7 +531,7 @@ impl Consensus {
 
         let old = self.raft();
         // The watcher would report the shutdown as a failure, so it ends first.
-        shared.core.read().watcher.abort();
+        self.core.read().watcher.abort();
         shared.status.send_modify(|status| {
             status.is_leader = false;
             status.leader = None;
@@ -550,32 +549,10 @@ impl Consensus {
         // stay unknown.
         self.assume_earlier_leases();
 
-        let parts = CoreParts {
-            id: shared.id,
-            storage: &shared.storage,
-            transport: &shared.transport,
-            timing: shared.timing,
-            table: &shared.table,
-            leader_contacts: &shared.leader_contacts,
-            round_trips: &shared.round_trips,
-        };
-        let raft = self.with_rng_seed(parts.start()).await.map_err(failed)?;
-        let watcher = status::watch_metrics(
-            &raft,
-            shared.id,
-            generation,
-            shared.timing,
-            &shared.storage,
-            &shared.status,
-            &shared.contact,
-        );
+        let core = shared.start_core().await.map_err(failed)?;
 
         let before = self.generation();
-        *shared.core.write() = RaftCore {
-            raft,
-            generation,
-            watcher,
-        };
+        *self.core.write() = core;
         if generation > before {
             tracing::debug!(
                 "raft restarted after recovery number {}",
@@ -586,11 +563,11 @@ impl Consensus {
     }
 
     fn raft(&self) -> Raft {
-        self.shared.core.read().raft.clone()
+        self.core.read().raft.clone()
     }
 
     fn generation(&self) -> Generation {
-        self.shared.core.read().generation
+        self.core.read().generation
     }
 
     /// Runs a future of openraft with a seed of its own, which election timeouts need.
@@ -600,42 +577,5 @@ impl Consensus {
 
     fn unless_self(&self, leader: Option<NodeId>) -> Option<NodeId> {
         leader.filter(|leader| *leader != self.shared.id)
-    }
-}
-
-/// Arguments for the start of openraft.
-struct CoreParts<'a> {
-    id: NodeId,
-    storage: &'a RaftStorage,
-    transport: &'a Arc<dyn RaftTransport>,
-    timing: Timing,
-    table: &'a watch::Sender<Arc<SlotTable>>,
-    leader_contacts: &'a Arc<LeaderContacts>,
-    round_trips: &'a Arc<RoundTrips>,
-}
-
-impl CoreParts<'_> {
-    async fn start(self) -> Result<Raft, ConsensusError> {
-        let config = self.timing.config().validate();
-        let config = config.map_err(|error| ConsensusError::Raft(error.to_string()))?;
-        let network = PeerClientFactory {
-            transport: Arc::clone(self.transport),
-            generation: self.storage.generation(),
-            from: self.id,
-            leader_contacts: Arc::clone(self.leader_contacts),
-            round_trips: Arc::clone(self.round_trips),
-            storage: self.storage.clone(),
-            timing: self.timing,
-        };
-        let machine = TableStateMachine::new(self.storage.clone(), self.table.clone());
-        Raft::new(
-            self.id,
-            Arc::new(config),
-            network,
-            self.storage.log(),
-            machine,
-        )
-        .await
-        .map_err(|error| ConsensusError::Raft(error.to_string()))
     }
 }

@@ -26,11 +26,10 @@ use larder_cluster_rules::id::NodeId;
 use larder_cluster_rules::slot_table::SlotTable;
 
 use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
-use crate::latency::RoundTrips;
-use crate::leader_contacts::{LeaderContacts, Leadership};
+use crate::RaftInner;
+use crate::leader_contacts::Leadership;
 use crate::state_file::{TERM_AND_INDEX_MAX, is_in_range, is_valid_entry};
 use crate::state_machine::RaftSnapshot;
-use crate::{RaftStorage, Timing};
 
 /// Speed at which a long message still arrives before its timeout.
 const SLOW_PATH_BYTES_PER_MS: usize = 1024;
@@ -100,6 +99,16 @@ impl RaftRequest {
     /// Whether only a leader sends this request.
     pub(crate) fn is_from_leader(&self) -> bool {
         matches!(self, Self::Append(_) | Self::Snapshot { .. })
+    }
+
+    /// openraft's name for the request.
+    fn kind(&self) -> RPCTypes {
+        match self {
+            Self::Append(_) => RPCTypes::AppendEntries,
+            Self::PreVote(_) | Self::Vote(_) => RPCTypes::Vote,
+            Self::Snapshot { .. } => RPCTypes::InstallSnapshot,
+            Self::Transfer(_) => RPCTypes::TransferLeader,
+        }
     }
 
     /// The time that the receiver gets for its disk; `None` if it has nothing to write.
@@ -213,15 +222,9 @@ pub(super) fn encode_reply(reply: &RaftReply) -> Vec<u8> {
 }
 
 /// Creates a client for each other voter.
-#[derive(Clone)]
 pub(super) struct PeerClientFactory {
-    pub transport: Arc<dyn RaftTransport>,
+    pub shared: Arc<RaftInner>,
     pub generation: Generation,
-    pub from: NodeId,
-    pub leader_contacts: Arc<LeaderContacts>,
-    pub round_trips: Arc<RoundTrips>,
-    pub storage: RaftStorage,
-    pub timing: Timing,
 }
 
 impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
@@ -229,7 +232,8 @@ impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
 
     async fn new_client(&mut self, target: NodeId, _node: &EmptyNode) -> PeerClient {
         PeerClient {
-            shared: self.clone(),
+            shared: Arc::clone(&self.shared),
+            generation: self.generation,
             to: target,
         }
     }
@@ -237,8 +241,8 @@ impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
 
 /// Sends Raft requests to one voter.
 pub(super) struct PeerClient {
-    /// What the clients of all voters have in common.
-    shared: PeerClientFactory,
+    shared: Arc<RaftInner>,
+    generation: Generation,
     to: NodeId,
 }
 
@@ -247,18 +251,16 @@ type NetworkError = RPCError<TypeConfig>;
 impl PeerClient {
     async fn call(
         &self,
-        kind: RPCTypes,
         request: RaftRequest,
         option: &RPCOption,
     ) -> Result<RaftReply, NetworkError> {
         let message = RaftMessage {
-            generation: self.shared.generation,
-            from: self.shared.from,
+            generation: self.generation,
+            from: self.shared.id,
             to: self.to,
             request,
         };
-        let body = postcard::to_allocvec(&message)
-            .map_err(|error| unreachable_error(&error.to_string()))?;
+        let body = postcard::to_allocvec(&message).map_err(unreachable_error)?;
 
         // An entry that never arrives in time would keep all later ones from being committed.
         let transmission = Duration::from_millis((body.len() / SLOW_PATH_BYTES_PER_MS) as u64);
@@ -275,24 +277,24 @@ impl PeerClient {
             tokio::time::timeout(timeout, self.shared.transport.call(self.to, body, timeout)).await;
         let Ok(reply) = reply else {
             return Err(Timeout {
-                action: kind,
-                id: self.shared.from,
+                action: message.request.kind(),
+                id: self.shared.id,
                 target: self.to,
                 timeout,
             }
             .into());
         };
 
-        let answer = reply.map_err(|error| unreachable_error(&error.to_string()))?;
+        let answer = reply.map_err(unreachable_error)?;
         // The time of a request with a write includes the voter's disk, so it is no round trip.
         if write_timeout.is_none() {
             self.shared.round_trips.record(self.to, began.elapsed());
         }
 
         match postcard::from_bytes(&answer) {
-            Ok(RaftReply::Refused(reason)) => Err(unreachable_error(&reason)),
+            Ok(RaftReply::Refused(reason)) => Err(unreachable_error(reason)),
             Ok(reply) => Ok(reply),
-            Err(error) => Err(unreachable_error(&format!("invalid reply: {error}"))),
+            Err(error) => Err(unreachable_error(format!("invalid reply: {error}"))),
         }
     }
 
@@ -302,7 +304,7 @@ impl PeerClient {
     /// (rule R17). openraft would adopt it, and lead that term without an election. So it is
     /// replaced by an uncommitted vote for the voter, in the same term.
     fn deposing_vote(&self, higher: Vote) -> Vote {
-        if higher.leader_id.node_id == self.shared.from {
+        if higher.leader_id.node_id == self.shared.id {
             Vote::new(higher.leader_id.term, self.to)
         } else {
             higher
@@ -312,8 +314,8 @@ impl PeerClient {
 
 /// Reports every failure except a timeout as unreachable: openraft then waits before the next
 /// attempt.
-fn unreachable_error(reason: &str) -> NetworkError {
-    Unreachable::new(&io::Error::other(reason.to_owned())).into()
+fn unreachable_error(reason: impl ToString) -> NetworkError {
+    Unreachable::new(&io::Error::other(reason.to_string())).into()
 }
 
 fn unexpected_reply() -> NetworkError {
@@ -328,10 +330,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, NetworkError> {
-        match self
-            .call(RPCTypes::AppendEntries, RaftRequest::Append(rpc), &option)
-            .await?
-        {
+        match self.call(RaftRequest::Append(rpc), &option).await? {
             RaftReply::Append(Err(StreamAppendError::HigherVote(higher))) => Ok(Err(
                 StreamAppendError::HigherVote(self.deposing_vote(higher)).into(),
             )),
@@ -345,10 +344,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, NetworkError> {
-        match self
-            .call(RPCTypes::Vote, RaftRequest::Vote(rpc), &option)
-            .await?
-        {
+        match self.call(RaftRequest::Vote(rpc), &option).await? {
             RaftReply::Vote {
                 response,
                 contact_age_ns,
@@ -375,10 +371,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         if self.shared.storage.has_voted_within(pause) {
             return Err(unreachable_error(ELECTION_IN_PROGRESS));
         }
-        match self
-            .call(RPCTypes::Vote, RaftRequest::PreVote(rpc), &option)
-            .await?
-        {
+        match self.call(RaftRequest::PreVote(rpc), &option).await? {
             RaftReply::Vote { response, .. } => Ok(response),
             _ => Err(unexpected_reply()),
         }
@@ -396,10 +389,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             meta: snapshot.meta,
             table: snapshot.snapshot,
         };
-        match self
-            .call(RPCTypes::InstallSnapshot, request, &option)
-            .await?
-        {
+        match self.call(request, &option).await? {
             RaftReply::Snapshot(reply) if reply.vote > vote => {
                 Ok(SnapshotResponse::new(self.deposing_vote(reply.vote)))
             }
@@ -413,14 +403,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, NetworkError> {
-        match self
-            .call(
-                RPCTypes::TransferLeader,
-                RaftRequest::Transfer(rpc),
-                &option,
-            )
-            .await?
-        {
+        match self.call(RaftRequest::Transfer(rpc), &option).await? {
             RaftReply::Transfer(reply) => Ok(reply),
             _ => Err(unexpected_reply()),
         }

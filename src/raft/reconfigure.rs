@@ -66,12 +66,12 @@ impl Consensus {
 
             // A leader that must not vote any more hands over first if a voter that stays can take
             // over.
-            if voters.contains(&self.id()) && !wanted.contains(&self.id()) {
-                let candidates: Vec<NodeId> = voters.intersection(&wanted).copied().collect();
-                if let Some(successor) = self.successor(&candidates) {
-                    self.transfer_leadership(successor).await?;
-                    return Ok(ReconfigureOutcome::TransferredLeadership);
-                }
+            if voters.contains(&self.id())
+                && !wanted.contains(&self.id())
+                && let Some(successor) = self.successor(voters.intersection(&wanted))
+            {
+                self.transfer_leadership(successor).await?;
+                return Ok(ReconfigureOutcome::TransferredLeadership);
             }
 
             if voters != wanted || is_joint {
@@ -89,10 +89,7 @@ impl Consensus {
             // No voter that stays could take over before the change, so the successor is one of the
             // new set.
             if !wanted.contains(&self.id()) {
-                let candidates: Vec<NodeId> = wanted.iter().copied().collect();
-                let successor = self
-                    .successor(&candidates)
-                    .ok_or(ConsensusError::NoSuccessor)?;
+                let successor = self.successor(&wanted).ok_or(ConsensusError::NoSuccessor)?;
                 self.transfer_leadership(successor).await?;
                 return Ok(ReconfigureOutcome::TransferredLeadership);
             }
@@ -116,20 +113,11 @@ impl Consensus {
                 .await?;
         }
 
-        let learning: Vec<NodeId> = wanted
-            .difference(&known.voter_ids().collect())
-            .copied()
-            .collect();
+        let voters: BTreeSet<NodeId> = known.voter_ids().collect();
+        let learning = wanted - &voters;
 
         let goal = self.metrics().last_log_index;
-        if self
-            .wait_for_metrics(|metrics| {
-                learning
-                    .iter()
-                    .all(|id| replicated_index(metrics, *id) >= goal)
-            })
-            .await
-        {
+        if self.wait_for_replication(&learning, goal).await {
             return Ok(());
         }
 
@@ -173,19 +161,14 @@ impl Consensus {
     /// that they start no election later.
     async fn remove_learners(&self, wanted: &BTreeSet<NodeId>) -> Result<(), ConsensusError> {
         let now = self.metrics();
-        let unwanted: BTreeSet<NodeId> = learners(&now).difference(wanted).copied().collect();
+        let unwanted = &learners(&now) - wanted;
         if unwanted.is_empty() {
             return Ok(());
         }
         let goal = now.membership_config.log_id().map(|id| id.index);
-        let are_informed = |metrics: &Metrics| {
-            unwanted
-                .iter()
-                .all(|id| replicated_index(metrics, *id) >= goal)
-        };
+        let informing = self.wait_for_replication(&unwanted, goal);
         // A former voter may have stopped already. It is removed all the same.
-        let _ =
-            tokio::time::timeout(DEMOTION_NOTICE_MAX, self.wait_for_metrics(are_informed)).await;
+        let _ = tokio::time::timeout(DEMOTION_NOTICE_MAX, informing).await;
         self.change_membership(MembershipChange::RemoveNodes(unwanted), false)
             .await
     }
@@ -203,13 +186,16 @@ impl Consensus {
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
                 Err(ConsensusError::NotLeader)
             }
-            Ok(Err(error)) => Err(ConsensusError::Raft(error.to_string())),
+            Ok(Err(error)) => Err(ConsensusError::raft(error)),
         }
     }
 
     /// Returns the most up-to-date of `voters` that recently answered a heartbeat, except this
     /// node.
-    pub(super) fn successor(&self, voters: &[NodeId]) -> Option<NodeId> {
+    pub(super) fn successor<'a>(
+        &self,
+        voters: impl IntoIterator<Item = &'a NodeId>,
+    ) -> Option<NodeId> {
         let now = self.metrics();
         let heartbeats = now.heartbeat.as_ref()?;
         let age = |id: &NodeId| {
@@ -223,7 +209,7 @@ impl Consensus {
         let youngest = heartbeats.keys().filter_map(age).min()?;
         let limit = (youngest + timing.leader_stickiness()).min(timing.node_timeout());
         voters
-            .iter()
+            .into_iter()
             .filter(|id| age(id).is_some_and(|age| age <= limit))
             .max_by_key(|id| replicated_index(&now, **id))
             .copied()
@@ -233,7 +219,7 @@ impl Consensus {
     pub(super) async fn transfer_leadership(&self, to: NodeId) -> Result<(), ConsensusError> {
         let raft = self.raft();
         let transfer = self.with_rng_seed(raft.trigger().transfer_leader(to)).await;
-        transfer.map_err(|error| ConsensusError::Raft(error.to_string()))?;
+        transfer.map_err(ConsensusError::raft)?;
         if self
             .wait_for_metrics(|metrics| {
                 metrics
@@ -246,6 +232,12 @@ impl Consensus {
         } else {
             Err(ConsensusError::NotTakenOver(to))
         }
+    }
+
+    /// Waits for at most a commit timeout until these nodes have the log up to the index `goal`.
+    async fn wait_for_replication(&self, ids: &BTreeSet<NodeId>, goal: Option<u64>) -> bool {
+        self.wait_for_metrics(|metrics| ids.iter().all(|id| replicated_index(metrics, *id) >= goal))
+            .await
     }
 
     /// Waits for at most a commit timeout until the metrics satisfy `is_so`.

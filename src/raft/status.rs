@@ -14,13 +14,12 @@ use std::sync::Arc;
 use openraft::async_runtime::WatchReceiver;
 use openraft::type_config::TypeConfigExt;
 use openraft::{Instant, ServerState};
-use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 use larder_cluster_rules::generation::{Generation, Term};
 use larder_cluster_rules::id::NodeId;
 
-use super::Timing;
+use super::RaftInner;
 use super::compaction::Compaction;
 use super::storage::RaftStorage;
 use super::types::{Metrics, Raft, TypeConfig};
@@ -54,21 +53,14 @@ pub struct RaftStatus {
     pub failure: Option<String>,
 }
 
-/// Updates `status`, sends heartbeats and compacts the log, until the task is aborted.
+/// Updates the status, sends heartbeats and compacts the log, until the task is aborted.
 pub(super) fn watch_metrics(
-    raft: &Raft,
-    id: NodeId,
+    raft: Raft,
     generation: Generation,
-    timing: Timing,
-    storage: &RaftStorage,
-    status: &watch::Sender<RaftStatus>,
-    contact: &Arc<Notify>,
+    shared: Arc<RaftInner>,
 ) -> tokio::task::AbortHandle {
     let mut metrics = raft.metrics();
-    let raft = raft.clone();
-    let contact = Arc::clone(contact);
-    let storage = storage.clone();
-    let status = status.clone();
+    let timing = shared.timing;
 
     let task = async move {
         let mut is_heard = false;
@@ -79,7 +71,7 @@ pub(super) fn watch_metrics(
 
         loop {
             let latest = metrics.borrow_watched().clone();
-            let next = summarize(&latest, id, generation, timing, &storage, is_heard);
+            let next = summarize(&latest, generation, &shared, is_heard);
             // Unlike the status, this includes a leader without a quorum, which needs heartbeats to
             // regain it.
             let is_leader = latest.state == ServerState::Leader;
@@ -87,9 +79,9 @@ pub(super) fn watch_metrics(
             let has_learners = !next.learners.is_empty();
             let failed = latest.running_state.is_err();
 
-            status.send_if_modified(|status| {
+            shared.status.send_if_modified(|status| {
                 let differs = *status != next;
-                log_changes(status, &next, &storage);
+                log_changes(status, &next, &shared.storage);
                 *status = next;
                 differs
             });
@@ -97,11 +89,11 @@ pub(super) fn watch_metrics(
                 return;
             }
 
-            compaction.advance(&raft, &latest, &storage).await;
+            compaction.advance(&raft, &latest, &shared.storage).await;
 
             tokio::select! {
                 biased;
-                () = contact.notified() => {
+                () = shared.contact.notified() => {
                     is_heard = true;
                     silence.set(sleep(timing.leader_stickiness()));
                     // For a leader, the contact is a confirmation, which was a heartbeat to each
@@ -157,12 +149,11 @@ fn log_changes(before: &RaftStatus, now: &RaftStatus, storage: &RaftStorage) {
 
 fn summarize(
     metrics: &Metrics,
-    id: NodeId,
     generation: Generation,
-    timing: Timing,
-    storage: &RaftStorage,
+    shared: &RaftInner,
     is_heard: bool,
 ) -> RaftStatus {
+    let id = shared.id;
     let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().collect();
     let learners = metrics
         .membership_config
@@ -175,7 +166,7 @@ fn summarize(
     let alone = voters.len() == 1 && voters.contains(&id);
     let answered = metrics
         .last_quorum_acked
-        .is_some_and(|acked| acked.elapsed() <= timing.node_timeout());
+        .is_some_and(|acked| acked.elapsed() <= shared.timing.node_timeout());
     let is_leader = running && metrics.state == ServerState::Leader && (alone || answered);
 
     let failure = metrics
@@ -183,7 +174,7 @@ fn summarize(
         .as_ref()
         .err()
         .map(ToString::to_string)
-        .or_else(|| storage.failure());
+        .or_else(|| shared.storage.failure());
 
     RaftStatus {
         generation,

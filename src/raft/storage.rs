@@ -53,6 +53,7 @@ pub enum WriteMode {
     Blocking(Arc<AtomicU64>),
 }
 
+#[derive(Default)]
 struct StorageInner {
     /// The state and the number of changes to it.
     state: Mutex<(StoredState, u64)>,
@@ -108,10 +109,7 @@ impl RaftStorage {
             shared: Arc::new(StorageInner {
                 state: Mutex::new((state, 0)),
                 file,
-                flushed_change: tokio::sync::Mutex::new(0),
-                failure: Mutex::new(None),
-                write_times: WriteTimes::default(),
-                voted_at: Mutex::new(None),
+                ..StorageInner::default()
             }),
         }
     }
