@@ -110,9 +110,7 @@ impl PeerHello {
             incarnation: self.incarnation,
         }
     }
-}
 
-impl PeerHello {
     /// Encodes the hello as a message body.
     pub fn encode(&self) -> Vec<u8> {
         // Encoding simple fields into memory cannot fail. An empty body would be rejected as
@@ -254,10 +252,7 @@ impl Reassembler {
     /// Adds the next fragment. Returns the message when it is complete.
     pub fn push(&mut self, fragment: &[u8]) -> Result<Option<WireMessage>, PeerError> {
         let (mut message, length) = match self.unfinished.take() {
-            Some((message, _)) if fragment.is_empty() => {
-                drop(message);
-                return Err(PeerError::Malformed);
-            }
+            Some(_) if fragment.is_empty() => return Err(PeerError::Malformed),
             Some((mut message, length)) => {
                 message.body.extend_from_slice(fragment);
                 (message, length)

@@ -18,7 +18,6 @@ use std::task::{Context, Poll};
 
 use ring::hmac;
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::time::timeout;
 
 use super::frame::{FRAGMENT_MAX_BYTES, LinkClass};
 use super::net::{BoxFuture, into_transport};
@@ -26,9 +25,8 @@ use super::noise::{
     ClusterSecret, DisconnectReason, FrameCipher, Handshake, NoiseSession, SharedKey,
 };
 use super::outbound;
-use super::peer_error::PeerError;
 use super::shared::PoolState;
-use crate::limits::{GATEWAY_DIALS_MAX, PEER_HANDSHAKE};
+use crate::limits::GATEWAY_DIALS_MAX;
 use larder_cluster_rules::id::NodeProcess;
 use larder_hub::cluster::links::{DialRequest, Link, LinkCipher};
 
@@ -61,21 +59,15 @@ pub(crate) async fn dial_links(inner: Arc<PoolState>, mut requests: mpsc::Receiv
 }
 
 async fn dial(inner: &Arc<PoolState>, address: SocketAddr) -> io::Result<Link> {
-    let dialing = async {
-        let connection = outbound::dial(inner, address, LinkClass::Gateway).await?;
+    let dialed = outbound::dial(inner, address, LinkClass::Gateway).await;
+    let link = dialed.and_then(|connection| {
         let session = connection.sender.into_session(connection.receiver)?;
         into_link(inner, session, connection.peer.process())
-    };
-    let dialed = timeout(PEER_HANDSHAKE, dialing).await;
-    let end = match dialed {
-        Ok(Ok(link)) => return Ok(link),
-        Ok(Err(end)) => end,
-        Err(_) => DisconnectReason::from(PeerError::HandshakeTimeout),
-    };
-    if let DisconnectReason::PeerError(error) = end {
-        inner.peer_errors.record(error, address);
-    }
-    Err(io::Error::other(end.to_string()))
+    });
+    link.map_err(|end| {
+        inner.record_end(&end, address);
+        io::Error::other(end)
+    })
 }
 
 /// Prepares a connection with `node` for a worker.
@@ -148,9 +140,7 @@ impl GatewayCipher {
                 || hmac::verify(&mac_key(key), &theirs, &self.their_proof).is_ok()
         };
         if !secrets.accepted().iter().any(is_proved) {
-            return Err(io::Error::other(
-                DisconnectReason::SecretChanged.to_string(),
-            ));
+            return Err(io::Error::other(DisconnectReason::SecretChanged));
         }
         if !secrets.sends(&self.proved_key) {
             self.proved_key = secrets.own();
@@ -158,10 +148,8 @@ impl GatewayCipher {
                 &mac_key(&self.proved_key),
                 &self.statement(self.handshake.is_initiator),
             );
-            self.sending.encrypt(&[], output).map_err(io_error)?;
-            self.sending
-                .encrypt(proof.as_ref(), output)
-                .map_err(io_error)?;
+            self.sending.encrypt(&[], output)?;
+            self.sending.encrypt(proof.as_ref(), output)?;
         }
         Ok(())
     }
@@ -172,9 +160,7 @@ impl LinkCipher for GatewayCipher {
         let length = plaintext.len().min(FRAGMENT_MAX_BYTES);
         // An empty frame would announce a proof.
         if length > 0 {
-            self.sending
-                .encrypt(&plaintext[..length], output)
-                .map_err(io_error)?;
+            self.sending.encrypt(&plaintext[..length], output)?;
         }
         Ok(length)
     }
@@ -183,11 +169,7 @@ impl LinkCipher for GatewayCipher {
         let mut used = 0;
         loop {
             let start = plaintext.len();
-            let Some(length) = self
-                .receiving
-                .decrypt(&input[used..], plaintext, start)
-                .map_err(io_error)?
-            else {
+            let Some(length) = self.receiving.decrypt(&input[used..], plaintext, start)? else {
                 return Ok(used);
             };
             used += length;
@@ -212,8 +194,4 @@ impl LinkCipher for GatewayCipher {
         }
         Ok(())
     }
-}
-
-fn io_error(error: PeerError) -> io::Error {
-    io::Error::other(error.to_string())
 }

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::io::{ReadHalf, WriteHalf};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::task::yield_now;
@@ -133,17 +132,15 @@ async fn handle_connection(
     };
 
     debug!(%from, "connection of a peer ended: {end}");
-    if let DisconnectReason::PeerError(error) = end {
-        inner.peer_errors.record(error, from);
-    }
+    inner.record_end(&end, from);
 }
 
 /// An accepted connection after the handshake.
 struct InboundConnection {
     peer: PeerHello,
     identity: watch::Receiver<Identity>,
-    sender: EncryptedSender<WriteHalf<Box<dyn AsyncSocket>>>,
-    receiver: EncryptedReceiver<ReadHalf<Box<dyn AsyncSocket>>>,
+    sender: EncryptedSender,
+    receiver: EncryptedReceiver,
     /// For the link of a gateway, its place in the server's queue.
     link_place: Option<mpsc::OwnedPermit<Link>>,
 }
@@ -157,11 +154,7 @@ async fn accept_handshake(
     let (mut sender, mut receiver) =
         noise::respond(socket, &secret, inner.traffic(LinkClass::Control)).await?;
 
-    let message = receiver.receive().await?;
-    if message.kind != MessageKind::Hello {
-        return Err(PeerError::Malformed.into());
-    }
-    let peer = PeerHello::decode(&message.body)?;
+    let peer = receiver.receive_hello().await?;
 
     // A gateway sends no request before the hello, so it knows that none was executed if the link
     // ends here.
@@ -180,13 +173,7 @@ async fn accept_handshake(
     let is_own = asked.port() == IDENTIFY_PORT && inner.net.is_local(asked.ip());
     let address = if is_own { asked } else { own.peer_addr };
     // Rejected peers get the hello, too, so that they can report the reason.
-    sender
-        .send(
-            MessageKind::Hello,
-            0,
-            &own.hello(peer.class, address).encode(),
-        )
-        .await?;
+    sender.send_hello(own.hello(peer.class, address)).await?;
     sender.flush().await?;
     own.check_peer(&peer)?;
 
@@ -240,14 +227,14 @@ impl InboundConnection {
             self.peer.class,
             self.peer.dialed_addr,
         );
-        let Registration { replaced, _guard } = Registration::new(inner, key)?;
+        let mut registration = Registration::new(inner, key)?;
         let has_received = self.receiver.has_received();
         retry_outbound(inner, self.peer.peer_addr);
 
         tokio::select! {
             end = self.exchange(inner, handler) => end,
             end = close_when_idle(&inner.clock, &has_received) => Err(end),
-            _ = replaced => Err(PeerError::Replaced.into()),
+            _ = &mut registration.replaced => Err(PeerError::Replaced.into()),
         }
     }
 
@@ -315,7 +302,7 @@ struct InboundReader<'a> {
 impl InboundReader<'_> {
     async fn run(
         mut self,
-        mut receiver: EncryptedReceiver<ReadHalf<Box<dyn AsyncSocket>>>,
+        mut receiver: EncryptedReceiver,
     ) -> Result<Infallible, DisconnectReason> {
         loop {
             let WireMessage { kind, id, body } = receiver.receive().await?;
@@ -388,10 +375,7 @@ impl InboundReader<'_> {
 
     fn update_identity(&mut self, body: &[u8]) -> Result<(), PeerError> {
         let hello = PeerHello::decode(body)?;
-        let same = hello.node_id == self.peer.node_id
-            && hello.incarnation == self.peer.incarnation
-            && hello.class == self.peer.class;
-        if !same {
+        if hello.process() != self.peer.process() || hello.class != self.peer.class {
             return Err(PeerError::Malformed);
         }
         self.inner.identity.borrow().check_peer(&hello)?;
@@ -402,7 +386,7 @@ impl InboundReader<'_> {
 
 /// Sending direction of an inbound connection.
 async fn write_replies(
-    mut sender: EncryptedSender<WriteHalf<Box<dyn AsyncSocket>>>,
+    mut sender: EncryptedSender,
     mut queue: mpsc::Receiver<QueuedReply>,
     mut identity: watch::Receiver<Identity>,
     class: LinkClass,
@@ -416,7 +400,7 @@ async fn write_replies(
             },
             Ok(()) = identity.changed() => {
                 let own = identity.borrow_and_update().clone();
-                sender.send(MessageKind::Hello, 0, &own.hello(class, own.peer_addr).encode()).await?;
+                sender.send_hello(own.hello(class, own.peer_addr)).await?;
             }
         }
 
@@ -447,7 +431,9 @@ async fn close_when_idle(clock: &Clock, has_received: &AtomicBool) -> Disconnect
 struct Registration {
     /// Resolves when a newer connection of the same peer takes the entry.
     replaced: oneshot::Receiver<()>,
-    _guard: RegistrationGuard,
+    inner: Arc<PoolState>,
+    key: InboundKey,
+    serial: u64,
 }
 
 impl Registration {
@@ -465,22 +451,14 @@ impl Registration {
         accepted.connections.insert(key, (serial, ending));
         Ok(Self {
             replaced,
-            _guard: RegistrationGuard {
-                inner: inner.clone(),
-                key,
-                serial,
-            },
+            inner: inner.clone(),
+            key,
+            serial,
         })
     }
 }
 
-struct RegistrationGuard {
-    inner: Arc<PoolState>,
-    key: InboundKey,
-    serial: u64,
-}
-
-impl Drop for RegistrationGuard {
+impl Drop for Registration {
     fn drop(&mut self) {
         let mut accepted = self.inner.accepted.lock();
         if accepted

@@ -4,7 +4,6 @@
 //! `frame` authenticate the peer.
 
 use std::any::Any;
-use std::future::Future;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::Pin;
@@ -105,9 +104,7 @@ impl Net for TcpNet {
                 SockRef::from(&socket).set_only_v6(true)?;
             }
             socket.bind(at)?;
-            Ok(Box::new(TcpPeerListener {
-                socket: socket.listen(PEER_BACKLOG)?,
-            }) as Box<dyn PeerListener>)
+            Ok(Box::new(socket.listen(PEER_BACKLOG)?) as Box<dyn PeerListener>)
         })
     }
 
@@ -123,21 +120,17 @@ impl Net for TcpNet {
     }
 }
 
-struct TcpPeerListener {
-    socket: TcpListener,
-}
-
-impl PeerListener for TcpPeerListener {
+impl PeerListener for TcpListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn AsyncSocket>, SocketAddr)>> {
         Box::pin(async move {
-            let (socket, from) = self.socket.accept().await?;
+            let (socket, from) = TcpListener::accept(self).await?;
             configure_socket(&socket)?;
             Ok((Box::new(socket) as Box<dyn AsyncSocket>, from))
         })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
+        TcpListener::local_addr(self)
     }
 }
 

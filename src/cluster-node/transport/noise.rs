@@ -12,7 +12,6 @@
 //! attacker who records a handshake can test guesses offline. [`stretch`] makes each guess
 //! expensive, but the secret should still be random.
 
-use std::fmt;
 use std::future::poll_fn;
 use std::io;
 use std::num::NonZeroU32;
@@ -25,12 +24,12 @@ use blake2::{Blake2s256, Digest};
 use bytes::{Buf, BytesMut};
 use ring::pbkdf2;
 use snow::{Builder, HandshakeState, StatelessTransportState};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 
 use super::frame::{
-    GREETING_BYTES, HEADER_BYTES, LinkClass, MessageKind, Reassembler, WireMessage, check_greeting,
+    GREETING_BYTES, HEADER_BYTES, LinkClass, MessageKind, PeerHello, Reassembler, WireMessage,
+    check_greeting, fragments, greeting,
 };
-use super::frame::{fragments, greeting};
 use super::net::{self, AsyncSocket};
 use crate::limits::{PEER_LONG_READ_BYTES, PEER_WRITE_BYTES};
 use crate::transport::connections::UnsentBytes;
@@ -50,43 +49,24 @@ const LENGTH_BYTES: usize = 2;
 const LONG_FRAGMENT_BYTES: usize = 32 * 1024;
 
 /// Reason that a connection ended.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum DisconnectReason {
-    PeerError(PeerError),
+    #[error(transparent)]
+    PeerError(#[from] PeerError),
     /// The peer closed the connection between two messages.
+    #[error("closed by the peer")]
     Closed,
     /// This node closed the connection because it was idle.
+    #[error("idle")]
     Idle,
     /// This node closed the connection because its `cluster-secret` has changed.
+    #[error("cluster-secret has changed")]
     SecretChanged,
     /// This node closed the link of a gateway because it accepts no clients now.
+    #[error("this node accepts no clients")]
     NotServing,
-    Io(io::Error),
-}
-
-impl From<PeerError> for DisconnectReason {
-    fn from(error: PeerError) -> Self {
-        Self::PeerError(error)
-    }
-}
-
-impl From<io::Error> for DisconnectReason {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl fmt::Display for DisconnectReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::PeerError(error) => error.fmt(f),
-            Self::Closed => f.write_str("closed by the peer"),
-            Self::Idle => f.write_str("idle"),
-            Self::SecretChanged => f.write_str("cluster-secret has changed"),
-            Self::NotServing => f.write_str("this node accepts no clients"),
-            Self::Io(error) => error.fmt(f),
-        }
-    }
+    #[error(transparent)]
+    Io(#[from] io::Error),
 }
 
 /// The key with which a connection was authenticated.
@@ -206,10 +186,7 @@ impl Traffic {
 }
 
 /// The two directions of an encrypted connection.
-pub type Halves = (
-    EncryptedSender<WriteHalf<Box<dyn AsyncSocket>>>,
-    EncryptedReceiver<ReadHalf<Box<dyn AsyncSocket>>>,
-);
+pub type Halves = (EncryptedSender, EncryptedReceiver);
 
 /// Performs the handshake on a connection that this node opened.
 pub async fn initiate(
@@ -263,15 +240,10 @@ pub async fn respond(
     // Rejected peers get the greeting, too, so that they can report the reason.
     socket.write_all(&secret.greeting).await?;
     checked?;
-    let mut attempts = secret
-        .psks
-        .iter()
-        .filter_map(|psk| Some((secret.handshake(psk, false).ok()?, *psk)));
-    let accepted = attempts.find_map(|(mut noise, key)| {
-        noise
-            .read_message(&request, &mut [])
-            .is_ok()
-            .then_some((noise, key))
+    let accepted = secret.psks.iter().find_map(|key| {
+        let mut noise = secret.handshake(key, false).ok()?;
+        noise.read_message(&request, &mut []).ok()?;
+        Some((noise, *key))
     });
     let (mut noise, key) = accepted.ok_or(PeerError::WrongSecret)?;
     let mut answer = [0; HANDSHAKE_BYTES];
@@ -359,8 +331,8 @@ pub(super) fn move_to_this_thread(halves: Halves) -> io::Result<Halves> {
 }
 
 /// Sending direction of an encrypted connection.
-pub struct EncryptedSender<W> {
-    write: W,
+pub struct EncryptedSender {
+    write: WriteHalf<Box<dyn AsyncSocket>>,
     encryptor: Encryptor,
     traffic: Arc<Traffic>,
     unsent: Arc<UnsentBytes>,
@@ -386,12 +358,12 @@ pub(super) struct NoiseSession {
     pub handshake: Handshake,
 }
 
-impl EncryptedSender<WriteHalf<Box<dyn AsyncSocket>>> {
+impl EncryptedSender {
     /// Joins the two directions of a connection after a flush. Fails if the peer has sent more than
     /// was received.
     pub(super) fn into_session(
         self,
-        receiver: EncryptedReceiver<ReadHalf<Box<dyn AsyncSocket>>>,
+        receiver: EncryptedReceiver,
     ) -> Result<NoiseSession, PeerError> {
         if !receiver.decryptor.input.is_empty() {
             return Err(PeerError::Malformed);
@@ -403,9 +375,7 @@ impl EncryptedSender<WriteHalf<Box<dyn AsyncSocket>>> {
             handshake: self.handshake,
         })
     }
-}
 
-impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
     /// Encrypts a message, and writes whenever [`PEER_WRITE_BYTES`] are buffered. A future that is
     /// dropped half-way makes the connection unusable.
     pub async fn send(
@@ -425,6 +395,11 @@ impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
         }
         self.note_unsent();
         Ok(())
+    }
+
+    /// Encrypts a hello for the next flush.
+    pub(super) async fn send_hello(&mut self, hello: PeerHello) -> Result<(), DisconnectReason> {
+        self.send(MessageKind::Hello, 0, &hello.encode()).await
     }
 
     /// Encrypts a message without an id for the next flush.
@@ -593,14 +568,14 @@ impl Encryptor {
 }
 
 /// Receiving direction of an encrypted connection.
-pub struct EncryptedReceiver<R> {
-    read: R,
+pub struct EncryptedReceiver {
+    read: ReadHalf<Box<dyn AsyncSocket>>,
     decryptor: Decryptor,
     traffic: Arc<Traffic>,
     has_received: Arc<AtomicBool>,
 }
 
-impl<R: AsyncRead + Unpin> EncryptedReceiver<R> {
+impl EncryptedReceiver {
     /// Returns the next message. Dropping the future loses no data.
     pub async fn receive(&mut self) -> Result<WireMessage, DisconnectReason> {
         loop {
@@ -610,9 +585,7 @@ impl<R: AsyncRead + Unpin> EncryptedReceiver<R> {
             self.decryptor.reserve();
             let count = self.read.read_buf(&mut self.decryptor.input).await?;
             if count == 0 {
-                let is_amid =
-                    self.decryptor.reassembler.is_incomplete() || !self.decryptor.input.is_empty();
-                return Err(if is_amid {
+                return Err(if self.decryptor.is_amid_message() {
                     PeerError::Truncated.into()
                 } else {
                     DisconnectReason::Closed
@@ -623,6 +596,15 @@ impl<R: AsyncRead + Unpin> EncryptedReceiver<R> {
                 .fetch_add(count as u64, Ordering::Relaxed);
             self.has_received.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Returns the first message of the peer, which must be its hello.
+    pub(super) async fn receive_hello(&mut self) -> Result<PeerHello, DisconnectReason> {
+        let message = self.receive().await?;
+        if message.kind != MessageKind::Hello {
+            return Err(PeerError::Malformed.into());
+        }
+        Ok(PeerHello::decode(&message.body)?)
     }
 
     /// Returns the next message if all of it has been read already.
@@ -679,10 +661,14 @@ impl Decryptor {
         Ok(None)
     }
 
+    /// Whether a part of a message has arrived, and is not taken yet.
+    fn is_amid_message(&self) -> bool {
+        self.reassembler.is_incomplete() || !self.input.is_empty()
+    }
+
     /// Reserves memory for the next read: little, unless a message is incomplete.
     fn reserve(&mut self) {
-        let is_amid = self.reassembler.is_incomplete() || !self.input.is_empty();
-        self.input.reserve(if is_amid {
+        self.input.reserve(if self.is_amid_message() {
             PEER_LONG_READ_BYTES
         } else {
             PEER_READ_BYTES
@@ -691,10 +677,7 @@ impl Decryptor {
 
     /// Frees the memory that a long message needed, once the input is empty.
     fn shrink(&mut self) {
-        if self.input.is_empty()
-            && !self.reassembler.is_incomplete()
-            && self.input.capacity() > 2 * PEER_READ_BYTES
-        {
+        if !self.is_amid_message() && self.input.capacity() > 2 * PEER_READ_BYTES {
             self.input = BytesMut::new();
             self.plaintext = Vec::new();
         }

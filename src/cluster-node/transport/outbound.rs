@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
@@ -79,16 +78,13 @@ async fn connect_while_needed(
         };
 
         let (to, class) = key;
-        let connecting = dial(inner, to, class);
-        let connected = timeout(PEER_HANDSHAKE, connecting);
-        let end = match connected
-            .await
-            .unwrap_or(Err(PeerError::HandshakeTimeout.into()))
-        {
+        let end = match dial(inner, to, class).await {
             Ok(connection) => {
                 let peer = connection.peer.node_id;
                 debug!(to = %key.0, class = ?key.1, peer = %peer.short(), "connected");
-                let registration = inner.connections.register(connection.describe(budget));
+                let registration = inner
+                    .connections
+                    .register(connection.describe(Some(budget)));
                 let (end, has_lasted) = connection.exchange(first, queue).await;
                 drop(registration);
                 if has_lasted {
@@ -102,9 +98,8 @@ async fn connect_while_needed(
             }
         };
 
-        if let DisconnectReason::PeerError(error) = end {
-            inner.peer_errors.record(error, key.0);
-        } else if matches!(
+        inner.record_end(&end, to);
+        if matches!(
             end,
             DisconnectReason::Idle | DisconnectReason::SecretChanged
         ) {
@@ -162,20 +157,22 @@ pub(crate) struct OutboundConnection<'a> {
     class: LinkClass,
     to: SocketAddr,
     identity: watch::Receiver<Identity>,
-    pub sender: EncryptedSender<WriteHalf<Box<dyn AsyncSocket>>>,
-    pub receiver: EncryptedReceiver<ReadHalf<Box<dyn AsyncSocket>>>,
+    pub sender: EncryptedSender,
+    pub receiver: EncryptedReceiver,
 }
 
-/// Connects, encrypts and exchanges hellos.
+/// Connects, encrypts and exchanges hellos, all within [`PEER_HANDSHAKE`].
 pub(crate) async fn dial(
     inner: &Arc<PoolState>,
     to: SocketAddr,
     class: LinkClass,
 ) -> Result<OutboundConnection<'_>, DisconnectReason> {
-    // The caller may drop this future after a timeout, so the attempt counts as failed until it has
+    // The attempt may be dropped, as after the timeout, so it counts as failed until it has
     // succeeded.
     inner.failed_addresses.lock().insert(to);
-    greet(inner, inner.net.connect(to).await?, to, class).await
+    let dialing = async { greet(inner, inner.net.connect(to).await?, to, class).await };
+    let dialed = timeout(PEER_HANDSHAKE, dialing).await;
+    dialed.unwrap_or(Err(PeerError::HandshakeTimeout.into()))
 }
 
 /// Opens the link for the stream of one of this node's senders to a process.
@@ -185,29 +182,16 @@ pub(super) async fn dial_stream(
     to: NodeProcess,
     sender: u8,
 ) -> Result<StreamLink, LinkError> {
-    let class = LinkClass::Replication(sender);
-    let dialed = timeout(PEER_HANDSHAKE, dial(inner, address, class)).await;
-    let connection = match dialed.unwrap_or(Err(PeerError::HandshakeTimeout.into())) {
-        Ok(connection) => connection,
-        Err(end) => {
-            if let DisconnectReason::PeerError(error) = end {
-                inner.peer_errors.record(error, address);
-            }
-            return Err(LinkError::Unreachable(end.to_string()));
-        }
-    };
+    let dialed = dial(inner, address, LinkClass::Replication(sender)).await;
+    let connection = dialed.map_err(|end| {
+        inner.record_end(&end, address);
+        LinkError::Unreachable(end.to_string())
+    })?;
     if connection.peer.process() != to {
         return Err(LinkError::WrongNode(connection.peer.node_id));
     }
 
-    let registration = inner.connections.register(PeerConnection {
-        node: to.id,
-        class,
-        is_outgoing: true,
-        since: inner.clock.unix_time(),
-        unsent: connection.sender.unsent(),
-        byte_budget: None,
-    });
+    let registration = inner.connections.register(connection.describe(None));
     let halves = (connection.sender, connection.receiver);
     Ok(StreamLink::new(halves, registration))
 }
@@ -264,15 +248,11 @@ async fn greet(
     let (mut sender, mut receiver) = halves;
 
     let mut identity = inner.identity.clone();
-    let hello = identity.borrow_and_update().hello(class, to).encode();
-    sender.send(MessageKind::Hello, 0, &hello).await?;
+    let hello = identity.borrow_and_update().hello(class, to);
+    sender.send_hello(hello).await?;
     sender.flush().await?;
 
-    let message = receiver.receive().await?;
-    if message.kind != MessageKind::Hello {
-        return Err(PeerError::Malformed.into());
-    }
-    let peer = PeerHello::decode(&message.body)?;
+    let peer = receiver.receive_hello().await?;
     identity.borrow().check_peer(&peer)?;
 
     Ok(OutboundConnection {
@@ -298,16 +278,16 @@ struct SharedConnection {
 }
 
 impl OutboundConnection<'_> {
-    /// Describes the connection for `CLUSTER LINKS`. `room` is the free part of its queue, in
-    /// bytes.
-    fn describe(&self, budget: &Arc<Semaphore>) -> PeerConnection {
+    /// Describes the connection for `CLUSTER LINKS`. `budget` is the free part of its queue, in
+    /// bytes, if it has one.
+    fn describe(&self, budget: Option<&Arc<Semaphore>>) -> PeerConnection {
         PeerConnection {
             node: self.peer.node_id,
             class: self.class,
             is_outgoing: true,
             since: self.inner.clock.unix_time(),
             unsent: self.sender.unsent(),
-            byte_budget: Some(Arc::clone(budget)),
+            byte_budget: budget.cloned(),
         }
     }
 
@@ -355,7 +335,7 @@ struct OutboundWriter<'a> {
     shared: &'a SharedConnection,
     peer_id: NodeId,
     hello_params: (LinkClass, SocketAddr),
-    sender: EncryptedSender<WriteHalf<Box<dyn AsyncSocket>>>,
+    sender: EncryptedSender,
     next_id: u32,
 }
 
@@ -383,7 +363,7 @@ impl OutboundWriter<'_> {
                 },
                 Ok(()) = identity.changed() => {
                     let hello = identity.borrow_and_update().hello(self.hello_params.0, self.hello_params.1);
-                    self.sender.send(MessageKind::Hello, 0, &hello.encode()).await?;
+                    self.sender.send_hello(hello).await?;
                 }
                 () = self.shared.ping.notified() => self.sender.send(MessageKind::Ping, 0, &[]).await?,
             }
@@ -409,10 +389,8 @@ impl OutboundWriter<'_> {
         } = message;
         let mut id = 0;
         if kind == MessageKind::Call {
-            let Some(sender) = reply.take().filter(|sender| !sender.is_closed()) else {
-                return Ok(());
-            };
-            match self.register_reply(sender) {
+            let waiting = reply.take().filter(|sender| !sender.is_closed());
+            match waiting.and_then(|sender| self.register_reply(sender)) {
                 Some(expected) => id = expected,
                 None => return Ok(()),
             }
@@ -448,7 +426,7 @@ impl OutboundWriter<'_> {
 
 /// Receiving direction of an outbound connection.
 async fn receive(
-    mut receiver: EncryptedReceiver<ReadHalf<Box<dyn AsyncSocket>>>,
+    mut receiver: EncryptedReceiver,
     shared: &SharedConnection,
     inner: &PoolState,
     peer: PeerHello,
@@ -461,7 +439,7 @@ async fn receive(
             MessageKind::Pong => continue,
             MessageKind::Hello => {
                 let hello = PeerHello::decode(&message.body)?;
-                if hello.node_id != peer.node_id || hello.incarnation != peer.incarnation {
+                if hello.process() != peer.process() {
                     return Err(PeerError::Malformed.into());
                 }
                 inner.identity.borrow().check_peer(&hello)?;

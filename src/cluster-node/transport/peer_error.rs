@@ -3,7 +3,7 @@
 //!
 //! A log line has the address of the peer and the reason, but no data that the peer sent.
 
-use std::fmt;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,50 +14,75 @@ use larder_base::clock::{Clock, MonoTime};
 use larder_base::lock::Mutex;
 
 /// Reason that a connection or message of a peer was rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// The first bytes are not those of a Larder node.
+    #[error(
+        "not the protocol between nodes; cluster-seeds needs a node's cluster-port (by default port + 10000), and a client needs its port"
+    )]
     UnknownProtocol,
     /// The major versions of the protocol differ.
+    #[error("no format level in common; upgrade by one release at a time")]
     WrongVersion,
+    #[error("different cluster-name")]
     WrongClusterName,
+    #[error("different cluster-secret")]
     WrongSecret,
     /// Name and secret match, but the cluster was bootstrapped separately.
+    #[error("different cluster with the same name")]
     WrongClusterId,
     /// The peer has the id of a member whose process is another one.
+    #[error("another process has the same node id; one of them has a copy of the other's dir")]
     DuplicateNode,
+    #[error("handshake timed out")]
     HandshakeTimeout,
     /// The connection ended within a message.
+    #[error("connection ended within a message")]
     Truncated,
     /// A message is longer than its link class allows.
+    #[error("message too long")]
     Oversized,
     /// A frame fails authentication: it was modified, replayed or left out.
+    #[error("frame modified, replayed or missing")]
     Tampered,
     /// An authentic frame has invalid content.
+    #[error("malformed message")]
     Malformed,
     /// This node has too many connections or handshakes.
+    #[error("too many connections")]
     TooManyConnections,
     /// The peer does not respond to pings.
+    #[error("no response to pings")]
     Unresponsive,
     /// The peer is this node.
+    #[error("connection to itself")]
     SelfConnection,
     /// A newer connection of the same peer took its place.
+    #[error("replaced by a newer connection")]
     Replaced,
     /// A notification cannot be decoded. The connection stays open.
+    #[error("undecodable message")]
     Undecodable,
     /// A gossip message cannot be decoded. The connection stays open.
+    #[error("undecodable gossip message")]
     UndecodableGossip,
     /// The gossiped metadata of a node cannot be decoded. The node is ignored.
+    #[error("undecodable metadata")]
     InvalidMetadata,
     /// The gossip queue is full. The connection stays open.
+    #[error("gossip queue full")]
     GossipOverload,
     /// A process sent changes although it is no member, or has not attached this node.
+    #[error("outdated stream of changes")]
     OldStream,
     /// Changes for a replica are missing before these. Their primary sends them again.
+    #[error("earlier changes are missing")]
     MissingChangesets,
     /// A node sent changes of a slot that this node does not replicate from it.
+    #[error("changes of a slot that this node does not replicate from the sender")]
     ForeignSlot,
     /// A primary sent a longer atomic batch than this node allows.
+    #[error("more changes than allowed")]
     ReplicationOverload,
 }
 
@@ -146,33 +171,9 @@ impl PeerError {
     }
 }
 
-impl fmt::Display for PeerError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::UnknownProtocol => "not the protocol between nodes; cluster-seeds needs a node's cluster-port (by default port + 10000), and a client needs its port",
-            Self::WrongVersion => "no format level in common; upgrade by one release at a time",
-            Self::WrongClusterName => "different cluster-name",
-            Self::WrongSecret => "different cluster-secret",
-            Self::WrongClusterId => "different cluster with the same name",
-            Self::DuplicateNode => "another process has the same node id; one of them has a copy of the other's dir",
-            Self::HandshakeTimeout => "handshake timed out",
-            Self::Truncated => "connection ended within a message",
-            Self::Oversized => "message too long",
-            Self::Tampered => "frame modified, replayed or missing",
-            Self::Malformed => "malformed message",
-            Self::TooManyConnections => "too many connections",
-            Self::Unresponsive => "no response to pings",
-            Self::SelfConnection => "connection to itself",
-            Self::Replaced => "replaced by a newer connection",
-            Self::Undecodable => "undecodable message",
-            Self::UndecodableGossip => "undecodable gossip message",
-            Self::InvalidMetadata => "undecodable metadata",
-            Self::GossipOverload => "gossip queue full",
-            Self::OldStream => "outdated stream of changes",
-            Self::MissingChangesets => "earlier changes are missing",
-            Self::ForeignSlot => "changes of a slot that this node does not replicate from the sender",
-            Self::ReplicationOverload => "more changes than allowed",
-        })
+impl From<PeerError> for io::Error {
+    fn from(error: PeerError) -> Self {
+        Self::other(error)
     }
 }
 

@@ -36,6 +36,7 @@ use crate::transport::noise::{self, ClusterSecret, Secrets, Traffic};
 use crate::transport::peer_error::PeerErrorCounters;
 use crate::transport::{gateway, inbound, outbound};
 use larder_base::clock::Clock;
+use larder_base::lock::Mutex;
 use larder_cluster_rules::id::{NodeId, NodeProcess, Occupant};
 use larder_hub::cluster::links::DialRequest;
 
@@ -93,9 +94,24 @@ impl ConnectionPool {
         clock: Clock,
         threads: NodeThreads,
     ) -> Self {
-        Self {
-            inner: Arc::new(PoolState::new(net, identity, secrets, clock, threads)),
-        }
+        let secret = ClusterSecret::new(secrets, &identity.borrow().cluster_name);
+        let inner = Arc::new(PoolState {
+            net,
+            identity,
+            secret: watch::Sender::new(secret),
+            peer_errors: PeerErrorCounters::new(clock.clone()),
+            control: Arc::default(),
+            bulk: Arc::default(),
+            publish: Arc::default(),
+            outgoing: Mutex::default(),
+            accepted: Mutex::default(),
+            failed_addresses: Mutex::default(),
+            connections: Arc::default(),
+            clock,
+            closed: watch::Sender::new(false),
+            threads,
+        });
+        Self { inner }
     }
 
     /// The threads of the node.
@@ -117,11 +133,7 @@ impl ConnectionPool {
         body: Vec<u8>,
         timeout: Duration,
     ) -> Result<Vec<u8>, LinkError> {
-        let to = to.into();
-        if body.len() > to.class.body_max_bytes() {
-            return Err(LinkError::TooLong);
-        }
-        let calling = self.send(to, MessageKind::Call, body.into());
+        let calling = self.send(to.into(), MessageKind::Call, body.into());
         tokio::time::timeout(timeout, calling)
             .await
             .unwrap_or(Err(LinkError::Timeout))
@@ -137,11 +149,7 @@ impl ConnectionPool {
         to: impl Into<Destination>,
         body: Bytes,
     ) -> Result<(), LinkError> {
-        let to = to.into();
-        if body.len() > to.class.body_max_bytes() {
-            return Err(LinkError::TooLong);
-        }
-        self.send(to, MessageKind::Notification, body)
+        self.send(to.into(), MessageKind::Notification, body)
             .await
             .map(drop)
     }
@@ -152,6 +160,9 @@ impl ConnectionPool {
         kind: MessageKind,
         body: Bytes,
     ) -> Result<Vec<u8>, LinkError> {
+        if body.len() > to.class.body_max_bytes() {
+            return Err(LinkError::TooLong);
+        }
         let (queue, budget) = self.queue_to(to)?;
         let permit = budget
             .acquire_many_owned(cost(&body))
@@ -275,7 +286,7 @@ impl ConnectionPool {
 
     /// Number of connections from other nodes.
     pub fn inbound_count(&self) -> usize {
-        self.inner.accepted.lock().len()
+        self.inner.accepted.lock().connections.len()
     }
 
     /// The established connections in both directions.

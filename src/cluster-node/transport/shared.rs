@@ -18,7 +18,6 @@ use super::peer_error::{PeerError, PeerErrorCounters};
 use super::stream_link::StreamLink;
 use super::threads::NodeThreads;
 use crate::tick;
-use crate::transport::noise::Secrets;
 use larder_base::clock::{Clock, millis};
 use larder_base::format::FormatLevels;
 use larder_base::lock::Mutex;
@@ -143,9 +142,9 @@ pub(crate) struct PoolState {
     pub identity: watch::Receiver<Identity>,
     pub secret: watch::Sender<ClusterSecret>,
     pub peer_errors: PeerErrorCounters,
-    control: Arc<Traffic>,
-    bulk: Arc<Traffic>,
-    publish: Arc<Traffic>,
+    pub control: Arc<Traffic>,
+    pub bulk: Arc<Traffic>,
+    pub publish: Arc<Traffic>,
     pub outgoing: Mutex<HashMap<(SocketAddr, LinkClass), OutboundQueue>>,
     pub accepted: Mutex<AcceptedConnections>,
     /// Addresses whose last connection attempt has failed or is pending. The node takes them
@@ -177,30 +176,10 @@ pub(crate) struct OutboundQueue {
 }
 
 impl PoolState {
-    /// Creates the state of a pool without connections.
-    pub(crate) fn new(
-        net: Arc<dyn Net>,
-        identity: watch::Receiver<Identity>,
-        secrets: Secrets<'_>,
-        clock: Clock,
-        threads: NodeThreads,
-    ) -> Self {
-        let secret = ClusterSecret::new(secrets, &identity.borrow().cluster_name);
-        Self {
-            net,
-            identity,
-            secret: watch::Sender::new(secret),
-            peer_errors: PeerErrorCounters::new(clock.clone()),
-            control: Arc::default(),
-            bulk: Arc::default(),
-            publish: Arc::default(),
-            outgoing: Mutex::default(),
-            accepted: Mutex::default(),
-            failed_addresses: Mutex::default(),
-            connections: Arc::default(),
-            clock,
-            closed: watch::Sender::new(false),
-            threads,
+    /// Counts the end of a connection with `peer`, if it was an error of that peer.
+    pub(crate) fn record_end(&self, end: &DisconnectReason, peer: SocketAddr) {
+        if let DisconnectReason::PeerError(error) = end {
+            self.peer_errors.record(*error, peer);
         }
     }
 
@@ -262,11 +241,4 @@ pub(crate) type InboundKey = (NodeId, u64, LinkClass, SocketAddr);
 pub(crate) struct AcceptedConnections {
     pub connections: HashMap<InboundKey, (u64, oneshot::Sender<()>)>,
     pub next_serial: u64,
-}
-
-impl AcceptedConnections {
-    /// Number of accepted connections.
-    pub(crate) fn len(&self) -> usize {
-        self.connections.len()
-    }
 }
