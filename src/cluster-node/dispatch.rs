@@ -175,9 +175,7 @@ impl RequestHandler for RpcServer {
                 );
             }
             RpcRequest::TableUpdate => {
-                if let Some(table) = self.node.tables().decode(payload) {
-                    self.node.tables().receive(&table);
-                }
+                self.node.tables().receive_payload(payload);
             }
             RpcRequest::Progress(progress) => self.node.note_progress(from.process(), progress),
             RpcRequest::Bootstrap(message) => {
@@ -202,7 +200,7 @@ async fn handle_request(
         RpcRequest::Raft => return (RpcResponse::Raft, node.consensus().handle(payload).await),
         RpcRequest::RenewLease(request) => {
             if request.id == from {
-                node.signs_of_life().record(process, node.run_time());
+                node.signs_of_life.record(process, node.run_time());
             }
             return relay_or_grant_lease(node, from, request).await;
         }
@@ -211,23 +209,21 @@ async fn handle_request(
         RpcRequest::TableUpdate => return recovery::handle_announcement(node, from, payload),
         RpcRequest::GetReport => return reports::answer(node.hub()).await,
         RpcRequest::ShareTable => {
-            node.tables()
-                .decode(payload)
-                .map_or(RpcResponse::Malformed, |table| {
-                    node.tables().receive(&table);
-                    node.ownership().install_newest();
-                    RpcResponse::Done
-                })
+            if !node.tables().receive_payload(payload) {
+                return (RpcResponse::Malformed, Vec::new());
+            }
+            node.ownership().install_newest();
+            RpcResponse::Done
         }
         RpcRequest::Propose(change) => propose(node, change).await,
         RpcRequest::RelayProposal(change) => relay_proposal(node, change).await,
         RpcRequest::Probe { suspects } => {
-            node.suspicions().add_of_other(&suspects);
+            node.suspicions.add_of_other(&suspects);
             RpcResponse::Done
         }
         RpcRequest::ReportPaths(report) => probes::answer_report(node, from, report).await,
         RpcRequest::EventDemand(notice) => {
-            node.event_receivers()
+            node.event_receivers
                 .lock()
                 .record(&node.ownership().table(), process, notice);
             forwarding::update_event_receivers(node);
@@ -235,7 +231,7 @@ async fn handle_request(
         }
         RpcRequest::GetAlive { within_ns } => {
             let since = node.run_time() - Duration::from_nanos(within_ns);
-            let mut alive = node.signs_of_life().since(since);
+            let mut alive = node.signs_of_life.since(since);
             alive.push(node.process());
             RpcResponse::Alive(alive)
         }
@@ -316,11 +312,9 @@ async fn relay_proposal(node: &Arc<Node>, change: TableChange) -> RpcResponse {
         return propose(node, change).await;
     };
     let timeout = node.local().patience() / 2;
-    let reply = node
-        .rpc()
-        .call(leader, &RpcRequest::Propose(change), &[], timeout)
-        .await;
-    reply.map_or(RpcResponse::NotLeader(None), |reply| reply.response)
+    let request = RpcRequest::Propose(change);
+    let response = node.rpc().ask(leader, &request, timeout).await;
+    response.unwrap_or(RpcResponse::NotLeader(None))
 }
 
 async fn propose(node: &Arc<Node>, change: TableChange) -> RpcResponse {

@@ -11,7 +11,6 @@ use crate::node::Node;
 use crate::tick;
 use larder_base::clock::millis;
 use larder_base::text::duration;
-use larder_cluster_rules::id::NodeProcess;
 use larder_cluster_rules::removal_forecast::KeyCount;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_cluster_rules::slot_table::SlotTable;
@@ -84,15 +83,10 @@ pub(crate) async fn follow_tables(node: Arc<Node>) {
 /// The version after which losses are new to this process. Those before its join are old, or others
 /// have recorded them.
 fn known_version(node: &Node, before: &SlotTable, table: &SlotTable) -> u64 {
-    let joined_at = |table: &SlotTable| {
-        table
-            .member(node.id())
-            .filter(|own| own.process() == node.process())
-            .map(|own| own.joined_at)
-    };
-    match joined_at(before) {
-        Some(_) => before.version,
-        None => joined_at(table).unwrap_or(u64::MAX),
+    match table.member(node.id()) {
+        _ if before.lists(node.process()) => before.version,
+        Some(own) if own.process() == node.process() => own.joined_at,
+        _ => u64::MAX,
     }
 }
 
@@ -142,14 +136,9 @@ fn changes(
     table: &SlotTable,
 ) -> Vec<Event> {
     let now = node.clock().unix_time();
-    let lists_this_process = |table: &SlotTable| {
-        table
-            .member(node.id())
-            .is_some_and(|own| own.process() == node.process())
-    };
 
     let mut events = members::changes(before, table, now);
-    if lists_this_process(before) {
+    if before.lists(node.process()) {
         events.extend(paths::changes(before, table, now));
         events.extend(slots.change(before, table, keys, now));
         return events;
@@ -167,7 +156,7 @@ fn changes(
     let is_own_arrival = |event: &Event| {
         event.node == name && matches!(event.kind, EventKind::Joined | EventKind::Restarted)
     };
-    events.retain(|event| is_known && lists_this_process(table) && is_own_arrival(event));
+    events.retain(|event| is_known && table.lists(node.process()) && is_own_arrival(event));
     events
 }
 
@@ -192,11 +181,8 @@ fn exchange_key_counts(node: &Node, table: &SlotTable, keys: &mut KeyEstimates) 
     let view = node.gossip().view().borrow().clone();
     // The count of a new process says nothing about the slots that the table gives to its
     // predecessor.
-    for peer in view
-        .alive()
-        .filter(|peer| table.current_member(peer.id, peer.incarnation).is_some())
-    {
-        if peer.id != node.id() {
+    for peer in view.alive() {
+        if peer.id != node.id() && table.is_current(peer.process()) {
             keys.note(
                 table,
                 peer.id,
@@ -215,11 +201,8 @@ fn collect_totals(node: &Node, table: &SlotTable) {
     let mut announcements = Vec::new();
     for peer in view.peers.values().filter(|peer| peer.id != node.id()) {
         announcements.push(Announcement {
-            process: NodeProcess {
-                id: peer.id,
-                incarnation: peer.incarnation,
-            },
-            is_member: table.current_member(peer.id, peer.incarnation).is_some(),
+            process: peer.process(),
+            is_member: table.is_current(peer.process()),
             totals: &peer.metadata.totals,
             cluster_counters: peer.metadata.cluster_counters,
         });

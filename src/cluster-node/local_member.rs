@@ -8,13 +8,10 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 use larder_base::lock::{Mutex, RwLock};
-use larder_cluster_rules::id::NodeId;
 use larder_cluster_rules::slot_table::{Member, MembershipState};
 
 /// The process of this node as a member; see the module.
 pub struct LocalMember {
-    id: NodeId,
-    incarnation: u64,
     properties: RwLock<Member>,
     status_reason: Mutex<String>,
     /// [`Member::joined_at`] of the earlier process that is known to serve no more.
@@ -29,8 +26,6 @@ impl LocalMember {
     /// Creates a member that has yet to be registered.
     pub fn new(properties: Member) -> Self {
         Self {
-            id: properties.id,
-            incarnation: properties.incarnation,
             properties: RwLock::new(properties),
             status_reason: Mutex::default(),
             replaceable: Mutex::default(),
@@ -38,16 +33,6 @@ impl LocalMember {
             departed: watch::Sender::new(false),
             registration_requested: Notify::new(),
         }
-    }
-
-    /// The id of this node.
-    pub fn id(&self) -> NodeId {
-        self.id
-    }
-
-    /// Increases with each start of the node.
-    pub fn incarnation(&self) -> u64 {
-        self.incarnation
     }
 
     /// The properties to register.

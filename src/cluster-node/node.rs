@@ -54,62 +54,59 @@ pub struct NodeParts {
 /// The handles of a node; see the module.
 pub struct Node {
     hub: Arc<Hub>,
+    process: NodeProcess,
     local: LocalMember,
     identity: watch::Sender<Identity>,
     rpc: Arc<RpcClient>,
     gossip: Gossip,
     consensus: Consensus,
-    lease_grantor: Arc<LeaseGrantor>,
+    /// Leases for members, while this node leads.
+    pub(crate) lease_grantor: Arc<LeaseGrantor>,
     ownership: Arc<SlotOwnership>,
     tables: TableClient,
     streams: ReplicaStreams,
     receiver: Arc<ReplicaReceiver>,
     /// The reports of members that the control loop has not read.
     progress: Mutex<BTreeMap<NodeProcess, SnapshotProgress>>,
-    event_receivers: OuterMutex<EventReceivers>,
-    suspicions: Suspicions,
-    signs_of_life: SignsOfLife,
-    judge: Mutex<Judge>,
+    /// The gateways that want the keyspace events of this node.
+    pub(crate) event_receivers: OuterMutex<EventReceivers>,
+    /// The members to probe.
+    pub(crate) suspicions: Suspicions,
+    pub(crate) signs_of_life: SignsOfLife,
+    /// The judgement on sick members, while this node leads.
+    pub(crate) judge: Mutex<Judge>,
 }
 
 impl Node {
     /// Connects the parts. It starts no task.
     pub fn new(parts: NodeParts) -> Arc<Self> {
-        let NodeParts {
-            hub,
-            member,
-            identity,
-            rpc,
-            gossip,
-            consensus,
-            lease_grantor,
-            ownership,
-            rng,
-        } = parts;
-
         let tables = TableClient {
             batches: Arc::default(),
-            own_id: member.id,
-            hub: Arc::clone(&hub),
-            rpc: Arc::clone(&rpc),
-            gossip: gossip.clone(),
-            consensus: consensus.clone(),
-            ownership: Arc::clone(&ownership),
-            leader_hint: LeaderHint::new(member.id, rng),
+            own_id: parts.member.id,
+            hub: Arc::clone(&parts.hub),
+            rpc: Arc::clone(&parts.rpc),
+            gossip: parts.gossip.clone(),
+            consensus: parts.consensus.clone(),
+            ownership: Arc::clone(&parts.ownership),
+            leader_hint: LeaderHint::new(parts.member.id, parts.rng),
         };
-        let streams = ReplicaStreams::new(Arc::clone(&hub));
-        let receiver =
-            ReplicaReceiver::new(Arc::clone(&hub), Arc::clone(&ownership), Arc::clone(&rpc));
+        let streams = ReplicaStreams::new(Arc::clone(&parts.hub));
+        let receiver = ReplicaReceiver::new(
+            Arc::clone(&parts.hub),
+            Arc::clone(&parts.ownership),
+            Arc::clone(&parts.rpc),
+        );
 
         Arc::new(Self {
-            hub,
-            local: LocalMember::new(member),
-            identity,
-            rpc,
-            gossip,
-            consensus,
-            lease_grantor,
-            ownership,
+            hub: parts.hub,
+            process: parts.member.process(),
+            local: LocalMember::new(parts.member),
+            identity: parts.identity,
+            rpc: parts.rpc,
+            gossip: parts.gossip,
+            consensus: parts.consensus,
+            lease_grantor: parts.lease_grantor,
+            ownership: parts.ownership,
             tables,
             streams,
             receiver: Arc::new(receiver),
@@ -134,25 +131,6 @@ impl Node {
         std::mem::take(&mut *self.progress.lock())
     }
 
-    /// The gateways that want the keyspace events of this node.
-    pub(crate) fn event_receivers(&self) -> &OuterMutex<EventReceivers> {
-        &self.event_receivers
-    }
-
-    /// The members to probe.
-    pub(crate) fn suspicions(&self) -> &Suspicions {
-        &self.suspicions
-    }
-
-    pub(crate) fn signs_of_life(&self) -> &SignsOfLife {
-        &self.signs_of_life
-    }
-
-    /// The judgement on sick members, while this node leads.
-    pub(crate) fn judge(&self) -> &Mutex<Judge> {
-        &self.judge
-    }
-
     /// The limits for slow and stalled streams.
     pub(crate) fn limits(&self) -> Limits {
         Limits::of(self.local.lease())
@@ -160,20 +138,17 @@ impl Node {
 
     /// The id of this node.
     pub fn id(&self) -> NodeId {
-        self.local.id()
+        self.process.id
     }
 
     /// Increases with each start of the node.
     pub fn incarnation(&self) -> u64 {
-        self.local.incarnation()
+        self.process.incarnation
     }
 
     /// This process of the node.
     pub fn process(&self) -> NodeProcess {
-        NodeProcess {
-            id: self.id(),
-            incarnation: self.incarnation(),
-        }
+        self.process
     }
 
     /// State that is shared with the workers.
@@ -214,11 +189,6 @@ impl Node {
     /// Raft, which commits slot tables.
     pub fn consensus(&self) -> &Consensus {
         &self.consensus
-    }
-
-    /// Leases for members, while this node leads.
-    pub(crate) fn lease_grantor(&self) -> &Arc<LeaseGrantor> {
-        &self.lease_grantor
     }
 
     /// The current slot table and the slots that this node serves.

@@ -45,7 +45,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     };
     loop {
         if !prober.run_round().await {
-            tick::wait_for(ROUND, node.suspicions().added()).await;
+            tick::wait_for(ROUND, node.suspicions.added()).await;
         }
     }
 }
@@ -70,12 +70,12 @@ pub(crate) async fn diagnose(node: Arc<Node>) {
         let lease_end = node.hub().cluster.router.lease_until();
         let has_quorum = node.boot_time() < lease_end + node.local().lease();
         if !is_leader || !has_quorum {
-            node.judge().lock().adjourn(node.run_time());
+            node.judge.lock().adjourn(node.run_time());
             continue;
         }
 
         let table = Arc::clone(&node.consensus().table().borrow());
-        let diagnosis = node.judge().lock().diagnose(&table, node.run_time());
+        let diagnosis = node.judge.lock().diagnose(&table, node.run_time());
         if let Some(diagnosis) = diagnosis {
             // The next round repeats it if it fails.
             let _ = node
@@ -101,13 +101,12 @@ pub(crate) async fn answer_report(node: &Node, sender: NodeId, report: PathRepor
 async fn send_report(node: &Node, to: NodeId, report: PathReport) -> Option<Finding> {
     if to == node.id() {
         let table = Arc::clone(&node.consensus().table().borrow());
-        let mut judge = node.judge().lock();
+        let mut judge = node.judge.lock();
         return Some(judge.report(&table, report.from, &report.measurements, node.run_time()));
     }
 
     let request = RpcRequest::ReportPaths(report);
-    let reply = node.rpc().call(to, &request, &[], RESPONSE_TIMEOUT).await;
-    match reply.ok()?.response {
+    match node.rpc().ask(to, &request, RESPONSE_TIMEOUT).await.ok()? {
         RpcResponse::Finding(finding) => Some(finding),
         _ => None,
     }
@@ -131,7 +130,7 @@ impl Prober<'_> {
         let table = node.ownership().newest();
         self.follow_failures(&table);
 
-        let mut suspects = node.suspicions().take();
+        let mut suspects = node.suspicions.take();
         suspects
             .own
             .extend(self.failing_since.keys().map(|peer| peer.id));
@@ -143,7 +142,7 @@ impl Prober<'_> {
         if !table.present().any(|member| wanted.contains(&member.id)) {
             return false;
         }
-        wanted.extend(node.tables().leader_hint().voters());
+        wanted.extend(node.tables().leader_hint.voters());
         wanted.remove(&node.id());
 
         // Only a suspicion of its own is passed on, or the nodes would keep each other probing.
@@ -177,7 +176,7 @@ impl Prober<'_> {
         }
 
         let finding = self.report(measurements).await.unwrap_or_default();
-        node.suspicions()
+        node.suspicions
             .set_well_since(finding.is_well.then_some(began));
         self.named = finding.suspects;
         true
@@ -242,9 +241,7 @@ impl Prober<'_> {
                     .await
                     .is_err()
             } else {
-                rpc.call(peer.id, &request, &[], RESPONSE_TIMEOUT)
-                    .await
-                    .is_err()
+                rpc.ask(peer.id, &request, RESPONSE_TIMEOUT).await.is_err()
             };
             if measurement.has_failed {
                 break;
@@ -268,7 +265,7 @@ impl Prober<'_> {
     async fn report(&self, measurements: Vec<Measurement>) -> Option<Finding> {
         let tables = self.node.tables();
         let answers = |id: &NodeId| !self.failing_since.keys().any(|peer| peer.id == *id);
-        let voters = tables.leader_hint().voters().into_iter();
+        let voters = tables.leader_hint.voters().into_iter();
         let relays = voters.filter(|voter| *voter != self.node.id());
         let to = tables
             .probable_leader()

@@ -90,18 +90,6 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    fn gossip(&self, node_id: NodeId, incarnation: u64, rng_seed: u64) -> GossipConfig {
-        let cluster_name = self.cluster_name.clone();
-        let peer_addr = self.peer_address;
-        GossipConfig {
-            cluster_name,
-            node_id,
-            incarnation,
-            peer_addr,
-            rng_seed,
-        }
-    }
-
     /// Replaces the wildcards in the advertised addresses by an address of this machine.
     async fn detect_addresses(&mut self, net: &dyn Net, seeds: &Seeds) {
         let client_ip = self.client_address.host.parse().ok();
@@ -156,11 +144,11 @@ impl NodeConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
-    StateFile(StateFileError),
+    StateFile(#[from] StateFileError),
     #[error(transparent)]
-    BootstrapFile(BootstrapFileError),
+    BootstrapFile(#[from] BootstrapFileError),
     #[error(transparent)]
-    Consensus(ConsensusError),
+    Consensus(#[from] ConsensusError),
     #[error("cannot listen for other nodes at {0}: {1}")]
     Listen(SocketAddr, io::Error),
     #[error("cluster-seeds: {0}")]
@@ -242,12 +230,11 @@ async fn start_tasks(
 
     let dir = config.dir.as_deref();
     let levels = hub.config.load().format_levels();
-    let known_cluster =
-        bootstrap::files::load_cluster_id(dir).map_err(StartError::BootstrapFile)?;
+    let known_cluster = bootstrap::files::load_cluster_id(dir)?;
     if let Some((dir, saved)) = dir.zip(config.saved.as_ref())
         && known_cluster == Some(saved.table.cluster)
     {
-        node_identity::restore_only_member(dir, levels, saved).map_err(StartError::StateFile)?;
+        node_identity::restore_only_member(dir, levels, saved)?;
     }
 
     let storage = node_identity::open(
@@ -256,8 +243,7 @@ async fn start_tasks(
         levels,
         hub.clock.unix_time(),
         &mut rng,
-    )
-    .map_err(StartError::StateFile)?;
+    )?;
     let (id, incarnation) = storage.identity();
 
     // Sockets and tasks belong to the runtime in which they are created.
@@ -280,7 +266,13 @@ async fn start_tasks(
     );
     let rpc = Arc::new(RpcClient::new(pool.clone()));
 
-    let gossip_config = config.gossip(id, incarnation, rng.next_u64());
+    let gossip_config = GossipConfig {
+        cluster_name: config.cluster_name.clone(),
+        node_id: id,
+        incarnation,
+        peer_addr: config.peer_address,
+        rng_seed: rng.next_u64(),
+    };
     let gossip = {
         let _runtime = raft.enter();
         Gossip::start(
@@ -305,9 +297,7 @@ async fn start_tasks(
         hub.clock.clone(),
         Rng::seeded(rng.next_u64()),
     );
-    let consensus = run_on(&raft, opening)
-        .await
-        .map_err(StartError::Consensus)?;
+    let consensus = run_on(&raft, opening).await?;
     let lease_grantor = {
         let _runtime = raft.enter();
         LeaseGrantor::start(Arc::clone(&hub), consensus.clone(), member.lease())
@@ -428,23 +418,16 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     }));
 
     let threads = node.threads();
-    threads
-        .replication(1)
-        .spawn(anti_entropy::run(Arc::clone(node)));
-    threads
-        .replication(1)
-        .spawn(checkpoints::run(Arc::clone(node)));
-    threads
-        .replication(1)
-        .spawn(cleanup::purge_dirty_slots(Arc::clone(&ownership)));
-    threads.replication(1).spawn(client_notices::run(
+    let background = threads.replication(1);
+    background.spawn(anti_entropy::run(Arc::clone(node)));
+    background.spawn(checkpoints::run(Arc::clone(node)));
+    background.spawn(cleanup::purge_dirty_slots(Arc::clone(&ownership)));
+    background.spawn(client_notices::run(
         Arc::clone(&hub),
         Arc::clone(ownership.loss_notifier()),
     ));
     let queues = Arc::new(PeerQueues::default());
-    threads
-        .replication(1)
-        .spawn(forwarding::forward(Arc::clone(node), Arc::clone(&queues)));
+    background.spawn(forwarding::forward(Arc::clone(node), Arc::clone(&queues)));
 
     let raft = threads.raft();
     raft.spawn(controller::broadcast_table(Arc::clone(node)));

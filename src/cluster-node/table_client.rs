@@ -51,16 +51,12 @@ pub struct TableClient {
     pub(super) gossip: Gossip,
     pub(super) consensus: Consensus,
     pub(super) ownership: Arc<SlotOwnership>,
+    /// The hint that finds the leader.
     pub(super) leader_hint: LeaderHint,
     pub(super) batches: Arc<Batches>,
 }
 
 impl TableClient {
-    /// The hint that finds the leader.
-    pub(crate) fn leader_hint(&self) -> &LeaderHint {
-        &self.leader_hint
-    }
-
     /// Returns the leader that Raft knows, or else the hint, or else any node that may know more.
     pub(crate) fn probable_leader(&self) -> Option<NodeId> {
         let leader = self.consensus.status().borrow().leader;
@@ -130,30 +126,26 @@ impl TableClient {
         Err(SubmitError::NoLeader)
     }
 
+    /// Like [`Self::submit`], but returns `None` if the slot table has the change already.
+    pub(crate) async fn ensure(&self, change: TableChange) -> Result<Option<u64>, SubmitError> {
+        match self.submit(change).await {
+            Err(SubmitError::Rejected(ChangeError::NoChange)) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
     /// Sends a change to the leader, or through another voter if the leader is unreachable (R11). A
     /// primary keeps its lease in that case, and its replies would wait for the leader's replicas
     /// until the path is back.
     async fn send_proposal(&self, leader: NodeId, change: &TableChange) -> Option<RpcResponse> {
-        let timeout = RESPONSE_TIMEOUT;
-        match self
-            .rpc
-            .call(leader, &RpcRequest::Propose(change.clone()), &[], timeout)
-            .await
-        {
-            Ok(reply) => return Some(reply.response),
+        let request = RpcRequest::Propose(change.clone());
+        match self.rpc.ask(leader, &request, RESPONSE_TIMEOUT).await {
+            Ok(response) => return Some(response),
             Err(error) => tracing::debug!("cannot submit a slot table change: {error}"),
         }
         let relay = self.leader_hint.relay().filter(|relay| *relay != leader)?;
-        let reply = self
-            .rpc
-            .call(
-                relay,
-                &RpcRequest::RelayProposal(change.clone()),
-                &[],
-                timeout,
-            )
-            .await;
-        reply.ok().map(|reply| reply.response)
+        let request = RpcRequest::RelayProposal(change.clone());
+        self.rpc.ask(relay, &request, RESPONSE_TIMEOUT).await.ok()
     }
 
     /// Waits until this node has a table of `version` or later. Stops waiting soon, as the table
@@ -202,25 +194,12 @@ impl TableClient {
         sleep(RETRY).await;
     }
 
-    /// Asks a node for a table later than `version`, and [receives](Self::receive) it.
-    pub(crate) async fn fetch(&self, from: NodeId, version: TableVersion) {
-        let timeout = RESPONSE_TIMEOUT;
-        match self
-            .rpc
-            .call(
-                from,
-                &RpcRequest::FetchTable {
-                    newer_than: version,
-                },
-                &[],
-                timeout,
-            )
-            .await
-        {
+    /// Asks a node for a table later than `newer_than`, and [receives](Self::receive) it.
+    pub(crate) async fn fetch(&self, from: NodeId, newer_than: TableVersion) {
+        let request = RpcRequest::FetchTable { newer_than };
+        match self.rpc.call(from, &request, &[], RESPONSE_TIMEOUT).await {
             Ok(reply) if reply.response == RpcResponse::Table => {
-                if let Some(table) = self.decode(&reply.payload) {
-                    self.receive(&table);
-                }
+                self.receive_payload(&reply.payload);
             }
             Ok(_) => {}
             Err(error) => tracing::debug!("cannot fetch a newer slot table: {error}"),
@@ -231,6 +210,15 @@ impl TableClient {
     /// node.
     pub fn decode(&self, payload: &[u8]) -> Option<Arc<SlotTable>> {
         abridged::decode(payload, &self.ownership.newest()).map(Arc::new)
+    }
+
+    /// Decodes and [receives](Self::receive) a table. Returns false if the payload is no table.
+    pub(crate) fn receive_payload(&self, payload: &[u8]) -> bool {
+        let Some(table) = self.decode(payload) else {
+            return false;
+        };
+        self.receive(&table);
+        true
     }
 
     /// Takes a table if it is later than the newest one. The control thread installs it as soon as

@@ -57,14 +57,9 @@ pub(crate) async fn run_requests(
 
 /// Sets the number of replicas. The primaries then add or remove replicas of their slots.
 async fn set_replicas(node: &Node, replicas: u8) -> Result<(), AdminError> {
-    match node
-        .tables()
-        .submit(TableChange::SetReplicas(replicas))
-        .await
-    {
-        Ok(_) | Err(SubmitError::Rejected(ChangeError::NoChange)) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
+    let change = TableChange::SetReplicas(replicas);
+    node.tables().ensure(change).await?;
+    Ok(())
 }
 
 /// Changes agreed settings. Unless no leader answers, this node then has a table from after the

@@ -58,7 +58,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         }
 
         let leadership = grantor::generation_and_term(node.consensus());
-        let is_open = node.lease_grantor().is_active(leadership);
+        let is_open = node.lease_grantor.is_active(leadership);
         if status.is_leader
             && present.cluster.is_bootstrapped()
             && (is_open || recovery::is_newest_generation(&node, &present).await)
@@ -72,11 +72,11 @@ pub(crate) async fn run(node: Arc<Node>) {
             }
 
             if !is_open {
-                node.lease_grantor().begin_leadership(leadership, &present);
+                node.lease_grantor.begin_leadership(leadership, &present);
             }
             was_leader = true;
 
-            node.lease_grantor().confirm_leadership().await;
+            node.lease_grantor.confirm_leadership().await;
 
             // A failover takes two entries. `SetAbsent` changes no owner, but leaves the table
             // unplaced. So `next_change` proposes the `Place` that names the new owners.
@@ -98,7 +98,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         // Waits end without an event, so rounds also run periodically. A failover does not wait for
         // that period.
         let pause = node
-            .lease_grantor()
+            .lease_grantor
             .until_next_expiry()
             .unwrap_or(TICK)
             .min(TICK);
@@ -176,7 +176,7 @@ pub(crate) async fn broadcast_table(node: Arc<Node>) {
 
 /// Records the absence of the members whose leases have expired.
 async fn record_failures(node: &Node, table: &Arc<SlotTable>, absences: &Absences) {
-    let expired = node.lease_grantor().expire(node.rpc(), table).await;
+    let expired = node.lease_grantor.expire(node.rpc(), table).await;
     let begin = |member: &Member| {
         absences.begin(
             member,

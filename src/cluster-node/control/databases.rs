@@ -30,17 +30,12 @@ pub(crate) async fn place_requested(node: Arc<Node>) {
 /// Makes a member the target of a database. An unused database is placed there.
 pub(crate) async fn move_to(node: &Node, slot: Slot, to: NodeId) -> Result<(), AdminError> {
     place(node, slot, Some(to)).await?;
-    match node
-        .tables()
-        .submit(TableChange::MoveDatabase {
-            slot: slot.number(),
-            to,
-        })
-        .await
-    {
-        Ok(version) => node.tables().wait_for_version(version).await,
-        Err(SubmitError::Rejected(ChangeError::NoChange)) => {}
-        Err(error) => return Err(error.into()),
+    let change = TableChange::MoveDatabase {
+        slot: slot.number(),
+        to,
+    };
+    if let Some(version) = node.tables().ensure(change).await? {
+        node.tables().wait_for_version(version).await;
     }
     Ok(())
 }

@@ -58,16 +58,13 @@ pub(crate) async fn drain(node: &Arc<Node>, id: NodeId) -> Result<(), AdminError
                 absence: absence.version,
                 forgets: true,
             };
-            node.tables()
-                .submit(change)
-                .await
-                .map(drop)
-                .map_err(AdminError::from)
+            node.tables().submit(change).await?;
         }
-        None => submit_state(node, member.process(), MembershipState::Draining)
-            .await
-            .map(drop),
+        None => {
+            submit_state(node, member.process(), MembershipState::Draining).await?;
+        }
     }
+    Ok(())
 }
 
 /// Departs for the requested shutdown, with this state. Returns early if the shutdown is aborted.
@@ -344,21 +341,15 @@ async fn submit_state(
 
     let until = node.boot_time() + SUBMIT_RETRY;
     loop {
-        match node
-            .tables()
-            .submit(TableChange::SetMemberState {
-                id,
-                incarnation,
-                state,
-            })
-            .await
-        {
-            Ok(version) => return Ok(Some(version)),
-            Err(SubmitError::Rejected(ChangeError::NoChange)) => return Ok(None),
-            Err(SubmitError::Rejected(error)) => return Err(AdminError::Rejected(error)),
+        let change = TableChange::SetMemberState {
+            id,
+            incarnation,
+            state,
+        };
+        match node.tables().ensure(change).await {
             Err(SubmitError::NoLeader) if has_state() => return Ok(None),
             Err(SubmitError::NoLeader) if node.boot_time() < until => sleep(RETRY).await,
-            Err(SubmitError::NoLeader) => return Err(AdminError::NoLeader),
+            result => return Ok(result?),
         }
     }
 }
@@ -466,18 +457,14 @@ async fn until_not_needed(node: &Node, are_enough: impl Fn(&[NodeId]) -> bool) {
                 .probable_leader()
                 .filter(|leader| *leader != node.id())
             {
-                let reply = node
-                    .rpc()
-                    .call(leader, &RpcRequest::GetVoters, &[], CHECK)
-                    .await;
-                match reply.map(|reply| reply.response) {
+                match node.rpc().ask(leader, &RpcRequest::GetVoters, CHECK).await {
                     Ok(RpcResponse::Voters(voters))
                         if !voters.is_empty() && are_enough(&voters) =>
                     {
                         return;
                     }
                     Ok(_) => {}
-                    Err(_) => node.tables().leader_hint().set_leader(leader, None),
+                    Err(_) => node.tables().leader_hint.set_leader(leader, None),
                 }
             }
             sleep(RETRY).await;

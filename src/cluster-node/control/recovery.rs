@@ -116,10 +116,8 @@ async fn announce_table(node: &Arc<Node>, table: &SlotTable) {
         }));
     }
     while let Some(reply) = requests.join_next().await {
-        if let Ok(Ok(reply)) = reply
-            && let Some(later) = node.tables().decode(&reply.payload)
-        {
-            node.tables().receive(&later);
+        if let Ok(Ok(reply)) = reply {
+            node.tables().receive_payload(&reply.payload);
         }
     }
 }
@@ -140,7 +138,7 @@ pub(crate) fn handle_announcement(
     }
     node.tables().receive(&table);
     node.tables()
-        .leader_hint()
+        .leader_hint
         .set_leader(node.id(), Some(leader));
     (RpcResponse::Done, Vec::new())
 }

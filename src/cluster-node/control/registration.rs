@@ -15,7 +15,6 @@ use crate::table_client::SubmitError;
 use crate::tick;
 use larder_cluster_rules::databases::load::DatabaseLoad;
 use larder_cluster_rules::generation::Generation;
-use larder_cluster_rules::id::NodeProcess;
 use larder_cluster_rules::slot_table::{ChangeError, Member, TableChange, TableVersion};
 
 /// Maximum time between two checks of this node's entry in the slot table.
@@ -121,10 +120,7 @@ async fn update_addresses(node: &Arc<Node>, view: &MembershipView) {
         .filter(|peer| node.rpc().address(peer.id) != Some(peer.peer_addr))
     {
         let node = Arc::clone(node);
-        let process = NodeProcess {
-            id: peer.id,
-            incarnation: peer.incarnation,
-        };
+        let process = peer.process();
         let address = peer.peer_addr;
         checks.spawn(async move {
             if duplicate_nodes::is_admitted(&node, process).await {

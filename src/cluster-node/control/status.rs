@@ -179,7 +179,7 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues, has_just_stalled: bool) ->
     if has_just_stalled {
         // Gossip takes a stall of this node for the silence of all others, so the leases decide.
         for peer in Arc::make_mut(&mut view).peers.values_mut() {
-            peer.alive |= table.current_member(peer.id, peer.incarnation).is_some();
+            peer.alive |= table.is_current(peer.process());
         }
     }
 
@@ -272,13 +272,13 @@ fn announced_size(peer: &PeerMetadata) -> NodeSize {
 }
 
 fn known_leader(node: &Arc<Node>, raft: &RaftStatus) -> Option<NodeId> {
-    raft.leader.or_else(|| node.tables().leader_hint().leader())
+    raft.leader.or_else(|| node.tables().leader_hint.leader())
 }
 
 /// A voter that was removed while it was unreachable never receives that entry of the log. So the
 /// voters that the leader names with each lease take precedence if they exclude this node.
 fn is_voter(node: &Arc<Node>, raft: &RaftStatus) -> bool {
-    let named = node.tables().leader_hint().voters();
+    let named = node.tables().leader_hint.voters();
     let is_removed =
         !named.is_empty() && !named.contains(&node.id()) && raft.leader != Some(node.id());
     raft.is_voter && !is_removed
@@ -288,7 +288,7 @@ fn known_voters(node: &Arc<Node>, raft: &RaftStatus) -> Vec<NodeId> {
     if is_voter(node, raft) {
         raft.voters.clone()
     } else {
-        node.tables().leader_hint().voters()
+        node.tables().leader_hint.voters()
     }
 }
 

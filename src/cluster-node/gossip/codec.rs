@@ -9,8 +9,8 @@
 //! decompressed part. Nodes beyond the maximum are removed from the message.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 
+use bytes::Buf;
 use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
 
 use crate::limits::{GOSSIP_BLOCKS_MAX, GOSSIP_MESSAGE_MAX_BYTES};
@@ -50,10 +50,10 @@ pub(crate) fn is_empty_ack(message: &ChitchatMessage) -> bool {
 pub fn encode(message: &ChitchatMessage) -> Option<Vec<u8>> {
     let original = message.serialize_to_vec();
     let mut input = original.strip_prefix(&CHITCHAT_HEADER)?;
-    let kind = read_byte(&mut input)?;
+    let kind = input.try_get_u8().ok()?;
     let mut output = vec![GOSSIP_TAG, kind];
     if matches!(kind, SYN | SYN_ACK) {
-        let count = u16::from_le_bytes(read_array(&mut input)?);
+        let count = input.try_get_u16_le().ok()?;
         output.extend_from_slice(&count.to_be_bytes());
         for _ in 0..count {
             to_compact(&mut input, &mut output)?;
@@ -76,11 +76,11 @@ fn try_decode(body: &[u8], may_know: impl Fn(&ChitchatId) -> bool) -> Option<Chi
         return None;
     }
     let mut input = body.strip_prefix(&[GOSSIP_TAG])?;
-    let kind = read_byte(&mut input)?;
+    let kind = input.try_get_u8().ok()?;
     let mut original = CHITCHAT_HEADER.to_vec();
     original.push(kind);
     if matches!(kind, SYN | SYN_ACK) {
-        let count = u16::from_be_bytes(read_array(&mut input)?);
+        let count = input.try_get_u16().ok()?;
         if usize::from(count) > CLUSTER_NODES_MAX {
             return None;
         }
@@ -128,57 +128,43 @@ fn to_compact(input: &mut &[u8], output: &mut Vec<u8>) -> Option<()> {
     output.extend_from_slice(&id.gossip_advertise_addr.port().to_be_bytes());
     write_varint(id.generation_id, output);
     for _ in 0..3 {
-        write_varint(u64::from_le_bytes(read_array(input)?), output);
+        write_varint(input.try_get_u64_le().ok()?, output);
     }
     Some(())
 }
 
 /// Reads one node of a digest: its id, heartbeat, last collected version and highest version.
 fn from_compact(input: &mut &[u8]) -> Option<(ChitchatId, [u64; 3])> {
-    let name = u32::from_be_bytes(read_array(input)?);
-    let ip = match read_byte(input)? {
-        4 => IpAddr::from(read_array::<4>(input)?),
-        6 => IpAddr::from(read_array::<16>(input)?),
+    let name = input.try_get_u32().ok()?;
+    let ip = match input.try_get_u8().ok()? {
+        4 => IpAddr::V4(input.try_get_u32().ok()?.into()),
+        6 => IpAddr::V6(input.try_get_u128().ok()?.into()),
         _ => return None,
     };
-    let port = u16::from_be_bytes(read_array(input)?);
+    let port = input.try_get_u16().ok()?;
     let generation_id = read_varint(input)?;
     let numbers = [
         read_varint(input)?,
         read_varint(input)?,
         read_varint(input)?,
     ];
-    let node_id: Arc<str> = format!("{name:08x}").into();
-    let gossip_advertise_addr = SocketAddr::new(ip, port);
-    Some((
-        ChitchatId {
-            node_id,
-            generation_id,
-            gossip_advertise_addr,
-        },
-        numbers,
-    ))
+    let id = ChitchatId {
+        node_id: format!("{name:08x}").into(),
+        generation_id,
+        gossip_advertise_addr: SocketAddr::new(ip, port),
+    };
+    Some((id, numbers))
 }
 
 /// Number of compressed blocks in a delta. Each decompresses to 64 KiB at most.
 fn count_blocks(mut input: &[u8]) -> Option<usize> {
     let mut count = 0;
-    while read_byte(&mut input)? != 0 {
-        let length = usize::from(u16::from_le_bytes(read_array(&mut input)?));
+    while input.try_get_u8().ok()? != 0 {
+        let length = usize::from(input.try_get_u16_le().ok()?);
         input = input.get(length..)?;
         count += 1;
     }
     Some(count)
-}
-
-fn read_byte(input: &mut &[u8]) -> Option<u8> {
-    read_array::<1>(input).map(|[byte]| byte)
-}
-
-fn read_array<const N: usize>(input: &mut &[u8]) -> Option<[u8; N]> {
-    let (array, rest) = input.split_first_chunk::<N>()?;
-    *input = rest;
-    Some(*array)
 }
 
 /// Writes an integer in LEB128.
@@ -193,7 +179,7 @@ fn write_varint(mut number: u64, output: &mut Vec<u8>) {
 fn read_varint(input: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
-        let byte = read_byte(input)?;
+        let byte = input.try_get_u8().ok()?;
         let bits = u64::from(byte & 0x7f);
         if shift == 63 && bits > 1 {
             return None;

@@ -96,7 +96,6 @@ pub struct GossipCounters {
 pub struct Gossip {
     shared: Arc<SharedGossip>,
     view: watch::Receiver<Arc<MembershipView>>,
-    done: watch::Receiver<bool>,
 }
 
 struct SharedGossip {
@@ -140,18 +139,14 @@ impl Gossip {
         });
 
         let (view_sender, view) = watch::channel(Arc::default());
-        let (done_sender, done) = watch::channel(false);
         let task = GossipTask {
             shared: shared.clone(),
             view: view_sender,
             seeds,
             contacts: reached,
         };
-        tokio::spawn(async move {
-            task.run().await;
-            done_sender.send_replace(true);
-        });
-        Self { shared, view, done }
+        tokio::spawn(task.run());
+        Self { shared, view }
     }
 
     /// Follows the view of the cluster's nodes.
@@ -214,9 +209,9 @@ impl Gossip {
     /// Stops gossip, and waits until its task has ended.
     pub async fn shutdown(&self) {
         self.shared.stop.send_replace(true);
-        let mut done = self.done.clone();
-        // An error means that the runtime is gone, and the task with it.
-        let _ = done.wait_for(|is_done| *is_done).await;
+        // The task holds the only sender of the view.
+        let mut view = self.view();
+        while view.changed().await.is_ok() {}
     }
 }
 
@@ -237,12 +232,8 @@ impl SharedGossip {
 
 // ---- transport for chitchat ---------------------------------------------------------------------
 
-struct ChitchatTransport {
-    shared: Arc<SharedGossip>,
-}
-
 #[async_trait]
-impl Transport for ChitchatTransport {
+impl Transport for GossipTask {
     async fn open(&self, _listen_addr: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let (inbox, messages) = mpsc::channel(GOSSIP_INBOX_MAX);
         *self.shared.inbox.lock() = inbox;
@@ -373,15 +364,7 @@ impl GossipTask {
             .borrow()
             .encode(own.node_id, own.incarnation);
 
-        match chitchat::spawn_chitchat(
-            config,
-            values,
-            &ChitchatTransport {
-                shared: self.shared.clone(),
-            },
-        )
-        .await
-        {
+        match chitchat::spawn_chitchat(config, values, self).await {
             Ok(handle) => Some(handle),
             Err(error) => {
                 error!("cannot start gossip: {error}");

@@ -10,7 +10,7 @@ use larder_base::format::FormatLevels;
 use larder_base::limits::GOSSIP_VALUE_MAX_BYTES;
 use larder_base::slot::SpreadDatabase;
 use larder_cluster_rules::health::{Bottleneck, TimeoutAdvice};
-use larder_cluster_rules::id::{ClusterId, NodeId};
+use larder_cluster_rules::id::{ClusterId, NodeId, NodeProcess};
 use larder_cluster_rules::removal_forecast::{KeyCount, NodeMemory};
 use larder_hub::stats::cluster::{Counters, NodeTotals};
 
@@ -271,6 +271,14 @@ pub struct PeerMetadata {
 }
 
 impl PeerMetadata {
+    /// The process that gossip sees.
+    pub(crate) fn process(&self) -> NodeProcess {
+        NodeProcess {
+            id: self.id,
+            incarnation: self.incarnation,
+        }
+    }
+
     /// The address for clients.
     pub fn client_addr(&self) -> SocketAddr {
         let ip = self.metadata.client_ip.unwrap_or(self.peer_addr.ip());

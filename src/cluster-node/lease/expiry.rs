@@ -20,11 +20,7 @@ const _: () = assert!(STEP_MAX.as_nanos() == 2 * tick::TICK.as_nanos());
 /// between two checks needs no notice: if another node has taken over slots, the next slot table
 /// shows it. This task also drives the count of the node's stalls.
 pub(crate) async fn watch(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, process: NodeProcess) {
-    let is_member = || {
-        let table = ownership.table();
-        let own = table.member(process.id);
-        own.is_some_and(|own| own.process() == process) && !hub.cluster.router.is_stopped()
-    };
+    let is_member = || ownership.table().lists(process) && !hub.cluster.router.is_stopped();
 
     let mut before = LeaseState::GivenUp;
     loop {

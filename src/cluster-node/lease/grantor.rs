@@ -133,9 +133,8 @@ impl LeaseGrantor {
     /// Whether leases are granted under this leadership.
     pub fn is_active(&self, leadership: LeaderTerm) -> bool {
         let now = self.clock.boot_time();
-        self.leadership.lock().as_ref().is_some_and(|current| {
-            current.generation_and_term == leadership && current.is_active(now)
-        })
+        with_term(&mut self.leadership.lock(), leadership)
+            .is_some_and(|current| current.is_active(now))
     }
 
     /// Starts or resumes a leadership. Each member may still hold a lease of the previous one.
@@ -185,12 +184,7 @@ impl LeaseGrantor {
 
     fn record_confirmation(&self, requested_at: BootTime) {
         let leadership = generation_and_term(&self.consensus);
-        if let Some(current) = self
-            .leadership
-            .lock()
-            .as_mut()
-            .filter(|current| current.generation_and_term == leadership)
-        {
+        if let Some(current) = with_term(&mut self.leadership.lock(), leadership) {
             current.record_confirmation(requested_at, &self.hub);
         }
     }
@@ -232,10 +226,7 @@ impl LeaseGrantor {
 
         let leadership = generation_and_term(&self.consensus);
         let mut current = self.leadership.lock();
-        let Some(current) = current
-            .as_mut()
-            .filter(|current| current.generation_and_term == leadership)
-        else {
+        let Some(current) = with_term(&mut current, leadership) else {
             return Vec::new();
         };
         // A grant in the meantime may have ended an inherited lease, about which nobody was asked.
@@ -294,15 +285,9 @@ impl LeaseGrantor {
             return (RpcResponse::UnknownMember, Some(table));
         };
 
-        let current = current
-            .as_mut()
-            .filter(|current| current.generation_and_term == leadership);
-        let active = current.and_then(|current| {
-            if current.record_confirmation(requested_at, &self.hub) {
-                Some(current)
-            } else {
-                None
-            }
+        let active = with_term(&mut current, leadership).and_then(|current| {
+            let is_active = current.record_confirmation(requested_at, &self.hub);
+            is_active.then_some(current)
         });
         let Some(Leadership { leases, .. }) = active else {
             let reason = "the leader was just elected or lost its quorum";
@@ -338,6 +323,12 @@ impl LeaseGrantor {
             )
         }
     }
+}
+
+/// The state of this node's last leadership, if that is the one of `term`.
+fn with_term(last: &mut Option<Leadership>, term: LeaderTerm) -> Option<&mut Leadership> {
+    last.as_mut()
+        .filter(|last| last.generation_and_term == term)
 }
 
 /// Generation and term of the current leadership, of whichever node.

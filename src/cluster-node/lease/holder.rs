@@ -153,7 +153,7 @@ async fn renew(
             id: node.id(),
             incarnation: node.incarnation(),
             table_version: version,
-            voters_digest: voters_digest(&tables.leader_hint().voters()),
+            voters_digest: voters_digest(&tables.leader_hint.voters()),
         };
 
         let Ok(Some((response, payload))) =
@@ -162,9 +162,7 @@ async fn renew(
             return false;
         };
 
-        if let Some(table) = tables.decode(&payload) {
-            tables.receive(&table);
-        }
+        tables.receive_payload(&payload);
 
         match response {
             RpcResponse::LeaseGranted {
@@ -173,7 +171,7 @@ async fn renew(
                 voters,
             } => {
                 if let Some(voters) = voters {
-                    tables.leader_hint().set_voters(voters);
+                    tables.leader_hint.set_voters(voters);
                 }
 
                 let newest = node.ownership().newest().full_version();
@@ -229,19 +227,19 @@ async fn send_request(
         failed => {
             if let Some(Err(error)) = failed {
                 tracing::debug!("lease request to the leader failed: {error}");
-                tables.leader_hint().set_leader(leader, None);
+                tables.leader_hint.set_leader(leader, None);
             }
             let relay = tables.next_relay(leader)?;
             let reply = node.rpc().call(relay, &message, &[], timeout).await.ok()?;
             if matches!(reply.response, RpcResponse::LeaseGranted { .. }) {
-                tables.leader_hint().set_relay(relay);
+                tables.leader_hint.set_relay(relay);
             }
             reply
         }
     };
 
     if let RpcResponse::NotLeader(hint) = reply.response {
-        tables.leader_hint().set_leader(leader, hint);
+        tables.leader_hint.set_leader(leader, hint);
         return None;
     }
     Some((reply.response, reply.payload))

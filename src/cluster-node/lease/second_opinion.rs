@@ -62,10 +62,7 @@ pub(super) async fn ask(
     let request = &RpcRequest::GetAlive {
         within_ns: lease.as_nanos() as u64,
     };
-    let call = |voter| async move {
-        let reply = rpc.call(voter, request, &[], lease).await;
-        (voter, reply.map(|reply| reply.response))
-    };
+    let call = |voter| async move { (voter, rpc.ask(voter, request, lease).await) };
     let mut calls: FuturesUnordered<_> = other_voters.iter().copied().map(call).collect();
 
     let mut needed = other_voters.len().div_ceil(2);

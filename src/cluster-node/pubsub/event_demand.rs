@@ -77,10 +77,7 @@ async fn inform(
     notice: DemandNotice,
 ) -> Option<(NodeId, DemandNotice)> {
     let timeout = node.local().patience() / 4;
-    let reply = node
-        .rpc()
-        .call(id, &RpcRequest::EventDemand(notice), &[], timeout)
-        .await
-        .ok()?;
-    (reply.response == RpcResponse::Done).then_some((id, notice))
+    let request = RpcRequest::EventDemand(notice);
+    let response = node.rpc().ask(id, &request, timeout).await.ok()?;
+    (response == RpcResponse::Done).then_some((id, notice))
 }

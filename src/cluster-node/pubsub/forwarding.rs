@@ -75,7 +75,7 @@ pub(crate) async fn forward(node: Arc<Node>, shared: Arc<PeerQueues>) {
                     let is_receiver = match scope {
                         Scope::Cluster => true,
                         Scope::Shard => queue.has_gateway,
-                        Scope::Events => node.event_receivers().lock().contains(*id),
+                        Scope::Events => node.event_receivers.lock().contains(*id),
                     };
                     if is_receiver {
                         queue.try_push(&outgoing.counts, &body, messages);
@@ -94,7 +94,7 @@ pub(crate) async fn forward(node: Arc<Node>, shared: Arc<PeerQueues>) {
 pub(crate) fn update_event_receivers(node: &Node) {
     let hub = node.hub();
     // The lock is held to the end, so that an earlier result cannot replace a later one.
-    let mut receivers = node.event_receivers().lock();
+    let mut receivers = node.event_receivers.lock();
     let has_receivers = receivers.update(&node.ownership().table(), node.process());
     hub.pubsub.forward.set_has_event_receivers(has_receivers);
     hub.keyspace_events

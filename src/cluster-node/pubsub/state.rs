@@ -49,9 +49,7 @@ impl EventReceivers {
     /// Keeps a notice for the next [update](Self::update), unless a later one has overtaken it.
     pub(crate) fn record(&mut self, table: &SlotTable, from: NodeProcess, notice: DemandNotice) {
         if self.notices.len() >= CLUSTER_NODES_MAX {
-            self.notices.retain(|process, _| {
-                table.member(process.id).map(Member::process) == Some(*process)
-            });
+            self.notices.retain(|process, _| table.lists(*process));
         }
         if self
             .notices

@@ -238,16 +238,13 @@ async fn differences(
         slots: slots.to_ranges(),
         seed,
     };
-    let reply = node
-        .rpc()
-        .call(replica.id, &request, &[], RESPONSE_TIMEOUT)
-        .await;
+    let response = node.rpc().ask(replica.id, &request, RESPONSE_TIMEOUT).await;
 
     // Without a response, the replica may have done its work all the same, and only the own
     // checksums tell the cost.
     let own = checksums(node.hub(), slots, seed).await;
     *cost_bytes += own.cost_bytes;
-    let Ok(RpcResponse::Checksums(theirs)) = reply.map(|reply| reply.response) else {
+    let Ok(RpcResponse::Checksums(theirs)) = response else {
         return BTreeMap::new();
     };
 

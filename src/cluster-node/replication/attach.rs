@@ -114,14 +114,11 @@ async fn attach(node: &Node, to: NodeProcess) -> bool {
     };
 
     let attaching = async {
-        let reply = node
-            .rpc()
-            .call(to.id, &request, &[], ATTACH_TIMEOUT)
-            .await?;
-        if matches!(reply.response, RpcResponse::Attached { .. }) {
+        let response = node.rpc().ask(to.id, &request, ATTACH_TIMEOUT).await?;
+        if matches!(response, RpcResponse::Attached { .. }) {
             open_links(node, to).await?;
         }
-        Ok(reply.response)
+        Ok(response)
     };
 
     match attaching.await {

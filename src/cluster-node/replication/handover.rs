@@ -199,13 +199,7 @@ impl HandOver<'_> {
             slots: self.slots.to_ranges(),
             table: self.table.full_version(),
         };
-        match self
-            .node
-            .rpc()
-            .call(self.to.id, &request, &[], limit)
-            .await?
-            .response
-        {
+        match self.node.rpc().ask(self.to.id, &request, limit).await? {
             RpcResponse::Done => Ok(()),
             other => Err(other.into()),
         }

@@ -32,6 +32,16 @@ pub enum RpcError {
     InvalidResponse { node: NodeId, address: SocketAddr },
 }
 
+impl RpcError {
+    fn connection(node: NodeId, address: SocketAddr, error: LinkError) -> Self {
+        Self::Connection {
+            node,
+            address,
+            error,
+        }
+    }
+}
+
 /// Sends requests and notifications to nodes by id.
 pub struct RpcClient {
     pool: ConnectionPool,
@@ -87,6 +97,19 @@ impl RpcClient {
             .await
     }
 
+    /// Like [`Self::call`], if neither the request nor the response has a payload.
+    ///
+    /// # Errors
+    /// See [`Self::call`].
+    pub(crate) async fn ask(
+        &self,
+        to: NodeId,
+        request: &RpcRequest,
+        timeout: Duration,
+    ) -> Result<RpcResponse, RpcError> {
+        Ok(self.call(to, request, &[], timeout).await?.response)
+    }
+
     /// Like [`Self::call`], over the connection for bulk data.
     ///
     /// # Errors
@@ -116,11 +139,7 @@ impl RpcClient {
             .pool
             .call(target, message::encode(request, payload), timeout)
             .await;
-        let body = body.map_err(|error| RpcError::Connection {
-            node: to,
-            address,
-            error,
-        })?;
+        let body = body.map_err(|error| RpcError::connection(to, address, error))?;
         match message::decode::<RpcResponse>(&body) {
             Some((response, payload)) => Ok(RpcReply {
                 response,
@@ -150,11 +169,7 @@ impl RpcClient {
         let address = self.address(to).ok_or(RpcError::UnknownAddress(to))?;
         let destination = Destination::node(address, to).with_class(LinkClass::Publish);
         let sent = self.pool.notify_with_backpressure(destination, body).await;
-        sent.map_err(|error| RpcError::Connection {
-            node: to,
-            address,
-            error,
-        })
+        sent.map_err(|error| RpcError::connection(to, address, error))
     }
 
     /// Opens the link for the stream of one of this node's senders to a replica.
@@ -168,11 +183,7 @@ impl RpcClient {
     ) -> Result<StreamLink, RpcError> {
         let address = self.address(to.id).ok_or(RpcError::UnknownAddress(to.id))?;
         let link = self.pool.dial_stream(address, to, sender).await;
-        link.map_err(|error| RpcError::Connection {
-            node: to.id,
-            address,
-            error,
-        })
+        link.map_err(|error| RpcError::connection(to.id, address, error))
     }
 
     /// The connections to other nodes.

@@ -93,8 +93,8 @@ impl SlotOwnership {
     /// log of the owner continues it.
     pub(super) fn begin_new_databases(&self, state: &mut OwnershipState, before: &SlotTable) {
         let table = Arc::clone(&state.view.table);
-        let NodeProcess { id, incarnation } = self.process;
-        if table.current_member(id, incarnation).is_none() {
+        let id = self.process.id;
+        if !table.is_current(self.process) {
             return;
         }
         let held = table.owned_slots(id).union(&table.in_sync_slots(id));

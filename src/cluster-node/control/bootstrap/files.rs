@@ -40,9 +40,8 @@ pub(crate) fn save_promise(
     dir: Option<&Path>,
     promise: PersistedState,
 ) -> Result<(), BootstrapFileError> {
-    write_file(dir, PROMISE_FILE, || {
-        postcard::to_allocvec(&promise).map_err(io::Error::other)
-    })
+    let bytes = postcard::to_allocvec(&promise).map_err(io::Error::other);
+    write_file(dir, PROMISE_FILE, bytes)
 }
 
 /// Reads the cluster id that an earlier process of this node has saved.
@@ -68,11 +67,7 @@ pub(crate) fn save_cluster_id(
     dir: Option<&Path>,
     cluster: ClusterId,
 ) -> Result<(), BootstrapFileError> {
-    write_file(
-        dir,
-        CLUSTER_FILE,
-        || Ok(format!("{cluster}\n").into_bytes()),
-    )
+    write_file(dir, CLUSTER_FILE, Ok(format!("{cluster}\n").into_bytes()))
 }
 
 /// Reads a file with its path. Returns `None` without a data directory or file.
@@ -94,11 +89,11 @@ fn read_file(
 fn write_file(
     dir: Option<&Path>,
     name: &str,
-    content: impl FnOnce() -> io::Result<Vec<u8>>,
+    content: io::Result<Vec<u8>>,
 ) -> Result<(), BootstrapFileError> {
     let Some(dir) = dir else { return Ok(()) };
     let path = dir.join(name);
-    let written = content().and_then(|bytes| file::replace(&path, &bytes, FILE_MODE));
+    let written = content.and_then(|bytes| file::replace(&path, &bytes, FILE_MODE));
     written.map_err(|error| BootstrapFileError::Io(path, error))
 }
 

@@ -34,7 +34,7 @@ use larder_cluster_rules::bootstrap::{
     self, Bootstrap, BootstrapAction, BootstrapMessage, BootstrapView, DISCOVERY,
     MISSING_NODES_TIMEOUT, RETRY, SenderIdentity, find_cluster,
 };
-use larder_cluster_rules::id::{ClusterId, NodeId, NodeProcess};
+use larder_cluster_rules::id::{ClusterId, NodeId};
 use larder_cluster_rules::slot_table::{
     ChangeError, ClientAddress, Member, TableChange, TableVersion,
 };
@@ -73,21 +73,9 @@ pub(crate) struct BootstrapContext {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BootstrapError {
     #[error("cannot bootstrap the cluster: {0}")]
-    File(BootstrapFileError),
+    File(#[from] BootstrapFileError),
     #[error("cannot bootstrap the cluster: {0}")]
-    Consensus(ConsensusError),
-}
-
-impl From<BootstrapFileError> for BootstrapError {
-    fn from(error: BootstrapFileError) -> Self {
-        Self::File(error)
-    }
-}
-
-impl From<ConsensusError> for BootstrapError {
-    fn from(error: ConsensusError) -> Self {
-        Self::Consensus(error)
-    }
+    Consensus(#[from] ConsensusError),
 }
 
 /// Runs until this node has the slot table of its cluster.
@@ -301,16 +289,13 @@ async fn propose_cluster(
 
     node.consensus().initialize(voters).await?;
     let replicas = node.hub().config.load().cluster_replicas as u8;
-    match node
-        .tables()
-        .submit(TableChange::Bootstrap {
-            cluster,
-            members,
-            replicas,
-            spread,
-        })
-        .await
-    {
+    let change = TableChange::Bootstrap {
+        cluster,
+        members,
+        replicas,
+        spread,
+    };
+    match node.tables().submit(change).await {
         Ok(_) | Err(SubmitError::Rejected(ChangeError::AlreadyBootstrapped)) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -371,13 +356,7 @@ fn to_member(peer: &PeerMetadata) -> Member {
         lease_ms: peer.metadata.lease_ms,
         has_dir: peer.metadata.has_dir,
         levels: peer.metadata.levels,
-        ..Member::new(
-            NodeProcess {
-                id: peer.id,
-                incarnation: peer.incarnation,
-            },
-            peer.peer_addr,
-        )
+        ..Member::new(peer.process(), peer.peer_addr)
     }
 }
 

@@ -516,7 +516,7 @@ impl InSyncSets {
             let since = replica.stalled_since.unwrap_or(self.node.run_time());
             replica.stalled_since = is_stalled.then_some(since);
             if streams.take_slowness(*process, limits.slow) || is_stalled {
-                self.node.suspicions().add_own(process.id);
+                self.node.suspicions.add_own(process.id);
             }
 
             let attached = streams.slots(*process);

@@ -159,7 +159,7 @@ impl InSyncSets {
         let is_cleared = match sickness(node.id()) {
             // A path that loses many packets may pass as broken for a moment, so a slow node waits.
             Some(own) => is_cut && own == Sickness::CutOff,
-            None => node.suspicions().well_since() >= Some(stalled_since - limits.stall),
+            None => node.suspicions.well_since() >= Some(stalled_since - limits.stall),
         };
         is_cleared || node.streams().is_gone(replica) || sickness(replica.id).is_some()
     }
