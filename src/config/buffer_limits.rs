@@ -31,26 +31,19 @@ impl ClientsLimit {
 }
 
 impl Value for ClientsLimit {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        *self = match (
-            text.strip_suffix('%').map(str::parse::<u64>),
-            parse_memory(text),
-        ) {
-            _ if text.eq_ignore_ascii_case("auto") => Self::Auto,
-            (Some(Ok(percent @ 0..=100)), _) => Self::Percent(percent),
-            (Some(Ok(_)), _) => {
-                return Err(InvalidValue::new(
-                    "percentage argument must be less or equal to 100",
-                ));
-            }
-            (None, Some(bytes)) => Self::Bytes(bytes),
-            _ => {
-                return Err(InvalidValue::new(
-                    "argument must be a memory or percent value",
-                ));
-            }
-        };
-        Ok(())
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
+        if text.eq_ignore_ascii_case("auto") {
+            return Ok(Self::Auto);
+        }
+        match text.strip_suffix('%').map(str::parse) {
+            Some(Ok(percent @ 0..=100)) => Ok(Self::Percent(percent)),
+            Some(Ok(_)) => Err(InvalidValue::new(
+                "percentage argument must be less or equal to 100",
+            )),
+            _ => parse_memory(text)
+                .map(Self::Bytes)
+                .ok_or_else(|| InvalidValue::new("argument must be a memory or percent value")),
+        }
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -85,15 +78,11 @@ impl ScriptsLimit {
 }
 
 impl Value for ScriptsLimit {
-    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+    fn with_text(&self, kind: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
         if text.eq_ignore_ascii_case("auto") {
-            self.0 = None;
-            return Ok(());
+            return Ok(Self(None));
         }
-        let mut bytes = 0_u64;
-        bytes.assign(kind, text)?;
-        self.0 = Some(bytes);
-        Ok(())
+        Ok(Self(Some(u64::default().with_text(kind, text)?)))
     }
 
     fn print(&self, kind: &ValueKind) -> String {

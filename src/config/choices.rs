@@ -26,20 +26,14 @@ fn names<T: Choice>() -> Vec<&'static str> {
 }
 
 impl<T: Choice> Value for T {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        match T::NAMES
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
+        let found = T::NAMES
             .iter()
-            .find(|(name, _)| name.eq_ignore_ascii_case(text))
-        {
-            Some(&(_, choice)) => {
-                *self = choice;
-                Ok(())
-            }
-            None => Err(InvalidValue(format!(
-                "argument(s) must be one of the following: {}",
-                names::<T>().join(", ")
-            ))),
-        }
+            .find(|(name, _)| name.eq_ignore_ascii_case(text));
+        found.map(|&(_, choice)| choice).ok_or_else(|| {
+            let names = names::<T>().join(", ");
+            InvalidValue(format!("argument(s) must be one of the following: {names}"))
+        })
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -176,24 +170,19 @@ pub enum TlsVersions {
 }
 
 impl Value for TlsVersions {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
         let lower = text.to_ascii_lowercase();
         let words: Vec<&str> = lower.split_whitespace().collect();
         let is_known = words
             .iter()
             .all(|word| ["tlsv1", "tlsv1.1", "tlsv1.2", "tlsv1.3"].contains(word));
-        *self = match (words.contains(&"tlsv1.2"), words.contains(&"tlsv1.3")) {
-            _ if words.is_empty() => Self::Both,
-            (true, true) if is_known => Self::Both,
-            (true, false) if is_known => Self::Only12,
-            (false, true) if is_known => Self::Only13,
-            _ => {
-                return Err(InvalidValue::new(
-                    "argument must be 'TLSv1.2', 'TLSv1.3' or both",
-                ));
-            }
-        };
-        Ok(())
+        match (words.contains(&"tlsv1.2"), words.contains(&"tlsv1.3")) {
+            _ if words.is_empty() => Ok(Self::Both),
+            (true, true) if is_known => Ok(Self::Both),
+            (true, false) if is_known => Ok(Self::Only12),
+            (false, true) if is_known => Ok(Self::Only13),
+            _ => Err(InvalidValue::expected("'TLSv1.2', 'TLSv1.3' or both")),
+        }
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -315,7 +304,7 @@ impl KeyspaceEvents {
 }
 
 impl Value for KeyspaceEvents {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
         let mut bits = 0;
         for letter in text.chars() {
             let known = Self::LETTERS
@@ -332,29 +321,20 @@ impl Value for KeyspaceEvents {
                 }
             };
         }
-        self.0 = bits;
-        Ok(())
+        Ok(Self(bits))
     }
 
     fn print(&self, _: &ValueKind) -> String {
-        let mut text = String::new();
-        if self.0 & Self::ALL == Self::ALL {
-            text.push('A');
+        let letters_in = |table: &[(char, u32)]| -> String {
+            let selected = table.iter().filter(|(_, bit)| self.0 & bit != 0);
+            selected.map(|(letter, _)| letter).collect()
+        };
+        let classes = if self.0 & Self::ALL == Self::ALL {
+            "A".to_owned()
         } else {
-            text.extend(
-                Self::LETTERS
-                    .iter()
-                    .filter(|(_, bit)| self.0 & bit != 0)
-                    .map(|(letter, _)| letter),
-            );
-        }
-        text.extend(
-            Self::MARKS
-                .iter()
-                .filter(|(_, bit)| self.0 & bit != 0)
-                .map(|(letter, _)| letter),
-        );
-        text
+            letters_in(&Self::LETTERS)
+        };
+        classes + &letters_in(&Self::MARKS)
     }
 
     fn expects(_: &ValueKind) -> String {

@@ -11,6 +11,11 @@ impl InvalidValue {
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
+
+    /// An error that names the valid values.
+    pub(crate) fn expected(values: &str) -> Self {
+        Self(format!("argument must be {values}"))
+    }
 }
 
 /// Settings that the server cannot use, or an unusable file that they name. The text has one line

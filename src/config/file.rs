@@ -290,16 +290,11 @@ fn effective_value(param: &Param, value: &Value) -> Option<String> {
 /// Those of the system. The file is unchanged.
 pub fn replace(path: &Path, text: impl AsRef<[u8]>, has_secrets: bool) -> std::io::Result<()> {
     let target = fs::canonicalize(path)?;
-    let mode = file::open(&target)?.metadata()?.permissions().mode();
-    file::replace(
-        &target,
-        text.as_ref(),
-        if has_secrets {
-            mode & OWNER_AND_GROUP
-        } else {
-            mode
-        },
-    )
+    let mut mode = file::open(&target)?.metadata()?.permissions().mode();
+    if has_secrets {
+        mode &= OWNER_AND_GROUP;
+    }
+    file::replace(&target, text.as_ref(), mode)
 }
 
 #[cfg(test)]

@@ -216,17 +216,13 @@ impl Param {
 
     /// The valid values, to complete "expected …".
     pub fn expects(&self) -> String {
-        match self.kind {
-            ValueKind::Only { value, .. } => format!("`{value}`"),
-            _ => (self.access.expects)(&self.kind),
-        }
+        (self.access.expects)(&self.kind)
     }
 
     /// Its environment variable, such as `LARDER_MAXMEMORY_POLICY`.
     pub fn variable(&self) -> String {
-        let mut variable = String::from("LARDER_");
-        variable.push_str(&self.name.to_ascii_uppercase().replace('-', "_"));
-        variable
+        let name = self.name.to_ascii_uppercase().replace('-', "_");
+        format!("LARDER_{name}")
     }
 
     /// Whether the nodes of a cluster may well have different values.

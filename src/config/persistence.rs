@@ -13,14 +13,11 @@ use larder_base::file::with_suffix;
 pub struct FileName(pub String);
 
 impl Value for FileName {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
         if text.contains('/') || matches!(text, "" | "." | "..") {
-            return Err(InvalidValue::new(
-                "argument must be a file name, not a path",
-            ));
+            return Err(InvalidValue::expected("a file name, not a path"));
         }
-        self.0 = text.to_owned();
-        Ok(())
+        Ok(Self(text.to_owned()))
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -46,21 +43,16 @@ impl SavePoints {
 }
 
 impl Value for SavePoints {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        let numbers: Vec<Option<u64>> = text
-            .split_whitespace()
-            .map(|word| word.parse().ok())
-            .collect();
-        let point = |pair: &[Option<u64>]| match *pair {
-            [Some(seconds @ 1..), Some(changes)] => Some((seconds, changes)),
-            _ => None,
-        };
-        self.0 = numbers
-            .chunks(2)
-            .map(point)
-            .collect::<Option<_>>()
-            .ok_or_else(|| InvalidValue::new("Invalid save parameters"))?;
-        Ok(())
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
+        let words: Vec<&str> = text.split_whitespace().collect();
+        let mut points = Vec::new();
+        for pair in words.chunks(2) {
+            match (pair[0].parse(), pair.get(1).map(|word| word.parse())) {
+                (Ok(seconds @ 1..), Some(Ok(changes))) => points.push((seconds, changes)),
+                _ => return Err(InvalidValue::new("Invalid save parameters")),
+            }
+        }
+        Ok(Self(points))
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -82,18 +74,18 @@ impl Value for SavePoints {
 pub struct HostAndPort(pub Option<(String, u16)>);
 
 impl Value for HostAndPort {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        const INVALID: &str = "argument must be a host and a port";
-        self.0 = match text.split_whitespace().collect::<Vec<_>>()[..] {
-            [] => None,
-            [no, one] if no.eq_ignore_ascii_case("no") && one.eq_ignore_ascii_case("one") => None,
-            [host, port] => Some((
-                host.to_owned(),
-                port.parse().map_err(|_| InvalidValue::new(INVALID))?,
-            )),
-            _ => return Err(InvalidValue::new(INVALID)),
-        };
-        Ok(())
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
+        let invalid = || InvalidValue::expected("a host and a port");
+        Ok(Self(
+            match text.split_whitespace().collect::<Vec<_>>()[..] {
+                [] => None,
+                [no, one] if no.eq_ignore_ascii_case("no") && one.eq_ignore_ascii_case("one") => {
+                    None
+                }
+                [host, port] => Some((host.to_owned(), port.parse().map_err(|_| invalid())?)),
+                _ => return Err(invalid()),
+            },
+        ))
     }
 
     fn print(&self, _: &ValueKind) -> String {

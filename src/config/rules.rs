@@ -9,9 +9,8 @@ use larder_cache_policy::prefix_rules::definition::{
 };
 
 impl Value for RuleDefinitions {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        *self = definition::parse_lines(text).map_err(|error| InvalidValue(error.to_string()))?;
-        Ok(())
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
+        definition::parse_lines(text).map_err(|error| InvalidValue(error.to_string()))
     }
 
     fn print(&self, _: &ValueKind) -> String {

@@ -59,22 +59,20 @@ impl fmt::Debug for Secret {
 }
 
 impl Value for Secret {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
         match text {
-            HIDDEN if !self.expose().is_empty() => {}
-            HIDDEN => {
-                return Err(InvalidValue::new(
-                    "CONFIG GET shows this text in place of the secret",
-                ));
-            }
-            _ if self.from_file.is_some() => {
-                return Err(InvalidValue::new(
-                    "the value comes from a file; change the file",
-                ));
-            }
-            _ => self.text = text.to_owned(),
+            HIDDEN if !self.expose().is_empty() => Ok(self.clone()),
+            HIDDEN => Err(InvalidValue::new(
+                "CONFIG GET shows this text in place of the secret",
+            )),
+            _ if self.from_file.is_some() => Err(InvalidValue::new(
+                "the value comes from a file; change the file",
+            )),
+            _ => Ok(Self {
+                text: text.to_owned(),
+                from_file: None,
+            }),
         }
-        Ok(())
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -97,14 +95,9 @@ impl fmt::Debug for Lines {
 }
 
 impl Value for Lines {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        self.0 = text
-            .lines()
-            .map(str::trim)
-            .filter(|line| !line.is_empty())
-            .map(str::to_owned)
-            .collect();
-        Ok(())
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+        Ok(Self(lines.map(str::to_owned).collect()))
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -160,15 +153,6 @@ impl Config {
     pub(crate) fn read_password_files(&mut self) -> Result<(), SettingError> {
         self.requirepass.read(&self.requirepass_file)?;
         self.masterauth.read(&self.masterauth_file)
-    }
-
-    /// Reads the files of all secrets.
-    ///
-    /// # Errors
-    /// A file is unreadable or empty.
-    pub(crate) fn read_secret_files(&mut self) -> Result<(), SettingError> {
-        self.read_cluster_secret_files()?;
-        self.read_password_files()
     }
 
     /// Reads the files of `cluster-secret` and `cluster-secret-accepted`.

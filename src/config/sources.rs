@@ -260,7 +260,8 @@ impl<'a> Builder<'a> {
                 .filter(|count| *count > DATABASES_MAX as u64);
             startup.promised_databases = count.unwrap_or(0);
         }
-        config.read_secret_files()?;
+        config.read_cluster_secret_files()?;
+        config.read_password_files()?;
 
         startup.warnings.extend(append_only.warning(config));
         if !self.without_effect.is_empty() {

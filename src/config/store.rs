@@ -58,6 +58,15 @@ pub enum ConfigError {
     Rewrite(String),
 }
 
+impl ConfigError {
+    fn refused(name: &str, why: impl Into<String>) -> Self {
+        Self::Refused {
+            name: name.to_owned(),
+            why: why.into(),
+        }
+    }
+}
+
 /// The settings that other commands than CONFIG SET change. As in Redis, CONFIG REWRITE writes them
 /// into a `redis.conf`.
 #[derive(Debug, Default)]
@@ -106,22 +115,11 @@ impl fmt::Debug for ConfigStore {
 impl ConfigStore {
     /// Publishes `config`. CONFIG REWRITE writes to `file`.
     pub fn new(config: Config, file: Option<PathBuf>) -> Self {
-        Self {
-            configured: Mutex::new(mutable_values(&config).collect()),
-            overridden: Vec::new(),
-            version: AtomicU64::new(1),
-            current: RwLock::new(Arc::new(config)),
-            listeners: Mutex::new(Vec::new()),
-            observers: Mutex::new(Vec::new()),
-            file,
-            explicit: Vec::new(),
-            warnings: Vec::new(),
-            notes: Vec::new(),
-            append_only: AppendOnly::default(),
-            promised_databases: 0,
-            dialect: Dialect::Larder,
-            foreign_user: None,
-        }
+        let startup = Startup {
+            config,
+            ..Startup::default()
+        };
+        Self::of_startup(startup, file)
     }
 
     /// Publishes the configuration of a start. CONFIG REWRITE writes to `file`.
@@ -151,7 +149,12 @@ impl ConfigStore {
             append_only: startup.append_only,
             promised_databases: startup.promised_databases,
             dialect: startup.dialect,
-            ..Self::new(startup.config, file)
+            configured: Mutex::new(mutable_values(&startup.config).collect()),
+            version: AtomicU64::new(1),
+            current: RwLock::new(Arc::new(startup.config)),
+            listeners: Mutex::new(Vec::new()),
+            observers: Mutex::new(Vec::new()),
+            file,
         }
     }
 
@@ -271,17 +274,11 @@ impl ConfigStore {
         for change in changes {
             change
                 .apply(config)
-                .map_err(|InvalidValue(why)| ConfigError::Refused {
-                    name: change.name.clone(),
-                    why,
-                })?;
+                .map_err(|InvalidValue(why)| ConfigError::refused(&change.name, why))?;
         }
 
         if let Some(why) = config.min_replicas_mistake() {
-            return Err(ConfigError::Refused {
-                name: "min-replicas-to-write".to_owned(),
-                why: why.to_owned(),
-            });
+            return Err(ConfigError::refused("min-replicas-to-write", why));
         }
 
         if self.append_only.request.is_some() {
@@ -330,8 +327,7 @@ impl ConfigStore {
                     // further.
                     let _ = earlier(&new, &old);
                 }
-                let name = String::from(name);
-                return Err(ConfigError::Refused { name, why });
+                return Err(ConfigError::refused(name, why));
             }
         }
 
@@ -392,18 +388,14 @@ impl ConfigStore {
         {
             // At the next start, a flag that adds to the file's value would add to its own.
             let is_from_flag = self.overridden.contains(&param.name) && !param.adds_up();
-            if is_from_flag && param.name == "databases" {
-                let count = self.promised_databases.max(config.databases);
-                replacements.push(Replacement {
-                    param,
-                    values: vec![count.to_string()],
-                });
+            let value = if is_from_flag && param.name == "databases" {
+                self.promised_databases.max(config.databases).to_string()
             } else if is_changed(param.name) || is_from_flag {
-                replacements.push(Replacement {
-                    param,
-                    values: vec![written_value(param, config)],
-                });
-            }
+                written_value(param, config)
+            } else {
+                continue;
+            };
+            replacements.push(Replacement::of(param.name, vec![value]));
         }
 
         if is_changed("save") || is_changed("save-on-shutdown") {
@@ -525,10 +517,7 @@ fn resolve_pairs<'a>(pairs: &[(&[u8], &'a [u8])]) -> Result<Resolved<'a>, Config
         match found {
             Effect::Unchanged if param.is_none() => return Err(ConfigError::Unknown(name)),
             Effect::Refused(why) if param.is_none() => {
-                return Err(ConfigError::Refused {
-                    name,
-                    why: why.to_owned(),
-                });
+                return Err(ConfigError::refused(&name, why));
             }
             Effect::Unchanged | Effect::Refused(_) | Effect::None => {}
             Effect::Ignored(why) => warning = Some(format!("{name} is ignored: {why}")),
@@ -547,26 +536,21 @@ fn resolve_pairs<'a>(pairs: &[(&[u8], &'a [u8])]) -> Result<Resolved<'a>, Config
         resolved.warnings.extend(warning);
         let Some(param) = param else { continue };
 
-        let why = if !param.mutable {
-            match CHANGED_BY_COMMAND
+        if !param.mutable {
+            let command = CHANGED_BY_COMMAND
                 .iter()
-                .find(|(name, _)| *name == param.name)
-            {
+                .find(|(name, _)| *name == param.name);
+            let why = match command {
                 Some((_, command)) => &format!("{IMMUTABLE}; use {command}"),
                 None => IMMUTABLE,
-            }
-        } else if resolved
-            .changes
-            .iter()
-            .any(|known| known.param.name == param.name)
-        {
-            "duplicate parameter"
-        } else {
-            resolved.changes.push(ParamChange { param, name, value });
-            continue;
-        };
-        let why = String::from(why);
-        return Err(ConfigError::Refused { name, why });
+            };
+            return Err(ConfigError::refused(&name, why));
+        }
+        let changes = &mut resolved.changes;
+        if changes.iter().any(|known| known.param.name == param.name) {
+            return Err(ConfigError::refused(&name, "duplicate parameter"));
+        }
+        changes.push(ParamChange { param, name, value });
     }
     Ok(resolved)
 }

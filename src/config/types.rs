@@ -8,14 +8,20 @@ use crate::container;
 use crate::error::InvalidValue;
 use crate::param::ValueKind;
 use larder_cache_policy::memory_budget::safe_limit_bytes;
+use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use toml_edit::{Array, Value as Toml};
 
 /// The type of a parameter's field.
-pub trait Value {
-    /// Parses and stores `text`. On error the value is unchanged, and the error says what the
-    /// argument must be.
-    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue>;
+pub trait Value: Sized {
+    /// The value that results from setting this one to `text`. The error says what the argument
+    /// must be.
+    fn with_text(&self, kind: &ValueKind, text: &str) -> Result<Self, InvalidValue>;
+    /// Parses and stores `text`. On error the value is unchanged.
+    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+        *self = self.with_text(kind, text)?;
+        Ok(())
+    }
     /// The value as CONFIG GET shows it.
     fn print(&self, kind: &ValueKind) -> String;
     /// The value as the configuration file holds it.
@@ -66,24 +72,24 @@ fn toml_memory(bytes: u64) -> Toml {
     }
 }
 
-fn toml_list<T: Into<String>>(items: impl IntoIterator<Item = T>) -> Toml {
-    let mut list = Array::new();
-    for item in items {
-        list.push(item.into());
-    }
-    Toml::from(list)
-}
-
 fn parse_integer(kind: &ValueKind, text: &str) -> Result<i64, InvalidValue> {
     let number: i64 = text
         .parse()
         .map_err(|_| InvalidValue::new("argument couldn't be parsed into an integer"))?;
     match *kind {
-        ValueKind::Integer { min, max } if number < min || number > max => Err(InvalidValue(
-            format!("argument must be between {min} and {max} inclusive"),
-        )),
+        ValueKind::Integer { min, max } => within(number, min, max),
         _ => Ok(number),
     }
+}
+
+/// Checks a number against inclusive bounds.
+fn within<T: PartialOrd + Display>(number: T, min: T, max: T) -> Result<T, InvalidValue> {
+    if number < min || number > max {
+        return Err(InvalidValue(format!(
+            "argument must be between {min} and {max} inclusive"
+        )));
+    }
+    Ok(number)
 }
 
 fn expects_integer(kind: &ValueKind) -> String {
@@ -97,15 +103,12 @@ fn expects_integer(kind: &ValueKind) -> String {
 }
 
 impl Value for bool {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        *self = if text.eq_ignore_ascii_case("yes") {
-            true
-        } else if text.eq_ignore_ascii_case("no") {
-            false
-        } else {
-            return Err(InvalidValue::new("argument must be 'yes' or 'no'"));
-        };
-        Ok(())
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
+        match text.to_ascii_lowercase().as_str() {
+            "yes" => Ok(true),
+            "no" => Ok(false),
+            _ => Err(InvalidValue::new("argument must be 'yes' or 'no'")),
+        }
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -122,9 +125,8 @@ impl Value for bool {
 }
 
 impl Value for i64 {
-    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        *self = parse_integer(kind, text)?;
-        Ok(())
+    fn with_text(&self, kind: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
+        parse_integer(kind, text)
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -142,20 +144,13 @@ impl Value for i64 {
 
 /// An integer, or a memory size where the row has [`ValueKind::Memory`].
 impl Value for u64 {
-    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+    fn with_text(&self, kind: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
         let ValueKind::Memory { min, max } = *kind else {
-            *self = parse_integer(kind, text)? as u64;
-            return Ok(());
+            return Ok(parse_integer(kind, text)? as u64);
         };
         let bytes = parse_memory(text)
             .ok_or_else(|| InvalidValue::new("argument must be a memory value"))?;
-        if bytes < min || bytes > max {
-            return Err(InvalidValue(format!(
-                "argument must be between {min} and {max} inclusive"
-            )));
-        }
-        *self = bytes;
-        Ok(())
+        within(bytes, min, max)
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -181,11 +176,8 @@ impl Value for u64 {
 }
 
 impl Value for u16 {
-    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        *self = parse_integer(kind, text)?
-            .try_into()
-            .map_err(|_| InvalidValue::new("argument must be between 0 and 65535 inclusive"))?;
-        Ok(())
+    fn with_text(&self, kind: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
+        Ok(within(parse_integer(kind, text)?, 0, Self::MAX.into())? as Self)
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -202,9 +194,8 @@ impl Value for u16 {
 }
 
 impl Value for String {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        *self = text.to_owned();
-        Ok(())
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
+        Ok(text.to_owned())
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -217,13 +208,12 @@ impl Value for String {
 }
 
 impl Value for Vec<String> {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
-        *self = text
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
+        Ok(text
             .split([' ', ','])
             .filter(|word| !word.is_empty())
             .map(str::to_owned)
-            .collect();
-        Ok(())
+            .collect())
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -231,7 +221,7 @@ impl Value for Vec<String> {
     }
 
     fn toml(&self, _: &ValueKind) -> Toml {
-        toml_list(self.iter().cloned())
+        self.iter().collect()
     }
 
     fn expects(_: &ValueKind) -> String {
@@ -244,9 +234,9 @@ impl Value for Vec<String> {
 pub struct Fixed;
 
 impl Value for Fixed {
-    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+    fn with_text(&self, kind: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
         match *kind {
-            ValueKind::Only { value, .. } if text.eq_ignore_ascii_case(value) => Ok(()),
+            ValueKind::Only { value, .. } if text.eq_ignore_ascii_case(value) => Ok(Self),
             ValueKind::Only { value, why } => {
                 Err(InvalidValue(format!("argument must be '{value}': {why}")))
             }
@@ -269,8 +259,8 @@ impl Value for Fixed {
         }
     }
 
-    fn expects(_: &ValueKind) -> String {
-        String::from("its only value")
+    fn expects(kind: &ValueKind) -> String {
+        format!("`{}`", Self.print(kind))
     }
 }
 
@@ -319,27 +309,19 @@ impl MemoryLimit {
 }
 
 impl Value for MemoryLimit {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
         if text.eq_ignore_ascii_case("auto") {
-            *self = Self::resolve(LimitSource::Auto)?;
-            return Ok(());
+            return Self::resolve(LimitSource::Auto);
         }
-        let Some(number) = text.strip_suffix('%') else {
-            let bytes = parse_memory(text).ok_or_else(|| {
+        match text.strip_suffix('%').map(str::parse) {
+            Some(Ok(percent @ 1..=100)) => Self::resolve(LimitSource::Percent(percent)),
+            Some(_) => Err(InvalidValue::new(
+                "percentage argument must be between 1 and 100",
+            )),
+            None => parse_memory(text).map(Self::of_bytes).ok_or_else(|| {
                 InvalidValue::new("argument must be a memory value or a percentage")
-            })?;
-            *self = Self::of_bytes(bytes);
-            return Ok(());
-        };
-        match number.parse::<u8>() {
-            Ok(percent @ 1..=100) => *self = Self::resolve(LimitSource::Percent(percent))?,
-            _ => {
-                return Err(InvalidValue::new(
-                    "percentage argument must be between 1 and 100",
-                ));
-            }
+            }),
         }
-        Ok(())
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -385,7 +367,7 @@ impl BindAddress {
     }
 }
 
-impl std::fmt::Display for BindAddress {
+impl Display for BindAddress {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let dash = if self.optional { "-" } else { "" };
         write!(formatter, "{dash}{}", self.ip)
@@ -393,14 +375,13 @@ impl std::fmt::Display for BindAddress {
 }
 
 impl Value for Vec<BindAddress> {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
         let parsed: Option<Self> = text.split_whitespace().map(BindAddress::parse).collect();
-        *self = parsed.ok_or_else(|| {
+        parsed.ok_or_else(|| {
             InvalidValue::new(
                 "argument must be IP addresses, '*' or '::*', with a prefix '-' for optional ones",
             )
-        })?;
-        Ok(())
+        })
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -409,7 +390,7 @@ impl Value for Vec<BindAddress> {
     }
 
     fn toml(&self, _: &ValueKind) -> Toml {
-        toml_list(self.iter().map(BindAddress::to_string))
+        self.iter().map(BindAddress::to_string).collect()
     }
 
     fn expects(_: &ValueKind) -> String {
@@ -422,16 +403,13 @@ impl Value for Vec<BindAddress> {
 pub struct FileMode(pub u32);
 
 impl Value for FileMode {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
         match u32::from_str_radix(text, 8) {
-            Ok(mode) if mode <= 0o777 => self.0 = mode,
-            _ => {
-                return Err(InvalidValue::new(
-                    "argument must be an octal mode from 0 to 777",
-                ));
-            }
+            Ok(mode) if mode <= 0o777 => Ok(Self(mode)),
+            _ => Err(InvalidValue::new(
+                "argument must be an octal mode from 0 to 777",
+            )),
         }
-        Ok(())
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -448,7 +426,7 @@ impl Value for FileMode {
 pub struct Percentiles(pub Vec<f64>);
 
 impl Value for Percentiles {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
         let mut list = Vec::new();
         for word in text.split_whitespace() {
             let percent: f64 = word.parse().map_err(|_| {
@@ -461,8 +439,7 @@ impl Value for Percentiles {
             }
             list.push(percent);
         }
-        self.0 = list;
-        Ok(())
+        Ok(Self(list))
     }
 
     fn print(&self, _: &ValueKind) -> String {
@@ -497,6 +474,15 @@ pub struct OutputLimit {
     pub soft_seconds: u64,
 }
 
+impl OutputLimit {
+    /// The group `class hard soft seconds`, with the sizes as `size` prints them.
+    fn text(self, class: &str, size: fn(u64) -> String) -> String {
+        let hard = size(self.hard_bytes);
+        let soft = size(self.soft_bytes);
+        format!("{class} {hard} {soft} {}", self.soft_seconds)
+    }
+}
+
 /// [`OutputLimit`] by client class.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputLimits {
@@ -519,7 +505,7 @@ impl OutputLimits {
 
 /// Groups of `class hard soft seconds`; omitted classes keep their limits.
 impl Value for OutputLimits {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+    fn with_text(&self, _: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
         let words: Vec<&str> = text.split_whitespace().collect();
         if words.is_empty() || !words.len().is_multiple_of(4) {
             return Err(InvalidValue::new(
@@ -553,31 +539,20 @@ impl Value for OutputLimits {
                 soft_seconds: u64::from(soft_seconds),
             };
         }
-        *self = changed;
-        Ok(())
+        Ok(changed)
     }
 
     fn print(&self, _: &ValueKind) -> String {
-        let groups = self.classes().map(|(class, limit)| {
-            let OutputLimit {
-                hard_bytes,
-                soft_bytes,
-                soft_seconds,
-            } = limit;
-            format!("{class} {hard_bytes} {soft_bytes} {soft_seconds}")
-        });
+        let groups = self
+            .classes()
+            .map(|(class, limit)| limit.text(class, |bytes| bytes.to_string()));
         groups.join(" ")
     }
 
     fn toml(&self, _: &ValueKind) -> Toml {
-        toml_list(self.classes().map(|(class, limit)| {
+        Toml::from_iter(self.classes().map(|(class, limit)| {
             let class = if class == "slave" { "replica" } else { class };
-            format!(
-                "{class} {} {} {}",
-                print_memory(limit.hard_bytes),
-                print_memory(limit.soft_bytes),
-                limit.soft_seconds
-            )
+            limit.text(class, print_memory)
         }))
     }
 
@@ -602,15 +577,11 @@ impl NodeName {
 }
 
 impl Value for NodeName {
-    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+    fn with_text(&self, kind: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
         if !Self::is_valid(text) {
-            return Err(InvalidValue::new(format!(
-                "argument must be {}",
-                Self::expects(kind)
-            )));
+            return Err(InvalidValue::expected(&Self::expects(kind)));
         }
-        self.0 = text.to_owned();
-        Ok(())
+        Ok(Self(text.to_owned()))
     }
 
     fn print(&self, _: &ValueKind) -> String {

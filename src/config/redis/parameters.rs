@@ -340,27 +340,21 @@ pub fn effect(name: &str, text: &str) -> Effect {
         .replace("_cpulist", "-cpulist")
         .replace("aof_", "aof-");
 
-    let is_harmless = |row: &Lacking| {
-        row.harmless
+    let effect_in = |rows: &[Lacking], effect: fn(&'static str) -> Effect| {
+        let row = rows.iter().find(|row| is_among(row.names, &name))?;
+        let is_harmless = row
+            .harmless
             .iter()
-            .any(|value| value.eq_ignore_ascii_case(text))
+            .any(|value| value.eq_ignore_ascii_case(text));
+        Some(if is_harmless {
+            Effect::None
+        } else {
+            effect(row.why)
+        })
     };
-    if let Some(row) = REFUSED.iter().find(|row| is_among(row.names, &name)) {
-        return if is_harmless(row) {
-            Effect::None
-        } else {
-            Effect::Refused(row.why)
-        };
-    }
-    if let Some(row) = WARNED.iter().find(|row| is_among(row.names, &name)) {
-        return if is_harmless(row) {
-            Effect::None
-        } else {
-            Effect::Ignored(row.why)
-        };
-    }
+    let listed = effect_in(REFUSED, Effect::Refused).or_else(|| effect_in(WARNED, Effect::Ignored));
 
-    if let Some(effect) = effect_of_value(&name, text) {
+    if let Some(effect) = listed.or_else(|| effect_of_value(&name, text)) {
         return effect;
     }
     if param::find(&name).is_none() && is_among(WITHOUT_EFFECT, &name) {
@@ -406,14 +400,9 @@ fn effect_of_value(name: &str, text: &str) -> Option<Effect> {
         "log-format" if lower == "logfmt" => {
             similar("logformat", "text".into(), "the log is text or JSON")
         }
-        "shutdown-on-sigterm" if has_word("nosave") => similar(
+        "shutdown-on-sigterm" if has_word("nosave") || has_word("save") => similar(
             "save-on-shutdown",
-            "no".into(),
-            "that applies to SIGINT and SHUTDOWN, too",
-        ),
-        "shutdown-on-sigterm" if has_word("save") => similar(
-            "save-on-shutdown",
-            "yes".into(),
+            if has_word("nosave") { "no" } else { "yes" }.into(),
             "that applies to SIGINT and SHUTDOWN, too",
         ),
         "shutdown-on-sigterm" => Some(Effect::None),

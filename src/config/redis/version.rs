@@ -6,20 +6,16 @@ use crate::types::Value;
 use larder_base::version::RedisVersion;
 
 impl Value for RedisVersion {
-    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+    fn with_text(&self, kind: &ValueKind, text: &str) -> Result<Self, InvalidValue> {
         let numbers: Vec<Option<u8>> = text.split('.').map(|number| number.parse().ok()).collect();
         let [Some(major), Some(minor), Some(patch)] = numbers[..] else {
-            return Err(InvalidValue(format!(
-                "argument must be {}",
-                Self::expects(kind)
-            )));
+            return Err(InvalidValue::expected(&Self::expects(kind)));
         };
-        *self = Self {
+        Ok(Self {
             major,
             minor,
             patch,
-        };
-        Ok(())
+        })
     }
 
     fn print(&self, _: &ValueKind) -> String {

@@ -88,22 +88,16 @@ impl PemFile {
     }
 
     /// One for each well-formed certificate, in the order of the file.
-    fn expiries(&self) -> Vec<Expiry> {
-        let mut expiries = Vec::new();
-        for certificate in self.certificates().unwrap_or_default() {
-            if let Ok(parsed) = Certificate::from_der(&certificate) {
-                let end = parsed
-                    .tbs_certificate()
-                    .validity()
-                    .not_after
-                    .to_unix_duration();
-                expiries.push(Expiry {
-                    parameter: self.parameter,
-                    at_ms: end.as_secs() * 1000,
-                });
-            }
-        }
-        expiries
+    fn expiries(&self) -> impl Iterator<Item = Expiry> {
+        let certificates = self.certificates().unwrap_or_default();
+        certificates.into_iter().filter_map(|certificate| {
+            let parsed = Certificate::from_der(&certificate).ok()?;
+            let end = parsed.tbs_certificate().validity().not_after;
+            Some(Expiry {
+                parameter: self.parameter,
+                at_ms: end.to_unix_duration().as_secs() * 1000,
+            })
+        })
     }
 }
 
@@ -323,13 +317,12 @@ impl TlsFiles {
     fn expiries(&self) -> Vec<Expiry> {
         let mut expiries = Vec::new();
         for file in [&self.own.certificate, &self.external.certificate] {
-            expiries.extend(file.expiries().first());
+            expiries.extend(file.expiries().next());
         }
         if self.client_auth != ClientAuth::No {
             expiries.extend(
                 self.authorities
                     .expiries()
-                    .into_iter()
                     .max_by_key(|expiry| expiry.at_ms),
             );
         }
