@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::decode::decode;
 use redis_protocol::resp2::types::OwnedFrame;
+use socket2::SockRef;
 
 use crate::endpoint::{BlockingSocket, ServerTarget};
 use crate::tls;
@@ -211,7 +212,7 @@ impl ServerConnection {
 
     /// Turns this into a connection that never waits.
     pub fn into_duplex(self) -> anyhow::Result<Duplex> {
-        self.socket.stop_blocking()?;
+        SockRef::from(&self.socket).set_nonblocking(true)?;
         Ok(Duplex(self))
     }
 
@@ -222,9 +223,9 @@ impl ServerConnection {
             .splice(..std::mem::take(&mut self.used), bytes);
     }
 
-    /// Sets the time after which a read fails.
+    /// Sets the time after which a read fails. It must be at least a microsecond.
     pub fn limit_reads(&self, timeout: Duration) -> anyhow::Result<()> {
-        Ok(self.socket.limit_reads(timeout)?)
+        Ok(SockRef::from(&self.socket).set_read_timeout(Some(timeout))?)
     }
 }
 
@@ -250,22 +251,13 @@ impl Duplex {
     /// later call sends the last of them, so call it without bytes, too.
     pub fn send_some(&mut self, bytes: &[u8]) -> anyhow::Result<usize> {
         let socket = &mut self.0.socket;
-        match socket.flush().and_then(|()| {
-            if bytes.is_empty() {
-                Ok(0)
-            } else {
-                socket.write(bytes)
-            }
-        }) {
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
-                ) =>
-            {
-                Ok(0)
-            }
-            sent => sent.context("cannot send to the server"),
+        let sent = socket.flush().and_then(|()| match bytes {
+            [] => Ok(0),
+            _ => socket.write(bytes),
+        });
+        match sent.as_ref().map_err(io::Error::kind) {
+            Err(io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => Ok(0),
+            _ => sent.context("cannot send to the server"),
         }
     }
 
@@ -283,6 +275,11 @@ pub fn fields_of(text: &str) -> Fields {
     pairs
         .map(|(field, value)| (field.to_owned(), value.to_owned()))
         .collect()
+}
+
+/// The value of a field as a number; `None` if it is missing or no number.
+pub fn number_in(fields: &Fields, name: &str) -> Option<u64> {
+    fields.get(name)?.parse().ok()
 }
 
 /// Decodes a complete RESP2 reply. Returns `None` if it is invalid or nested too deeply.

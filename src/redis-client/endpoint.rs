@@ -3,8 +3,9 @@
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::net::{Ipv6Addr, TcpStream, ToSocketAddrs};
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -174,49 +175,9 @@ fn unescape(text: &str) -> Option<String> {
 }
 
 /// A blocking socket.
-pub trait BlockingSocket: Read + Write + Send {
-    /// Sets the time after which a read fails.
-    ///
-    /// # Errors
-    /// Those of the system.
-    fn limit_reads(&self, timeout: Duration) -> io::Result<()>;
+pub trait BlockingSocket: Read + Write + AsFd + Send {}
 
-    /// Makes reads and writes fail with `WouldBlock` instead of waiting.
-    ///
-    /// # Errors
-    /// Those of the system.
-    fn stop_blocking(&self) -> io::Result<()>;
-}
-
-impl BlockingSocket for TcpStream {
-    fn limit_reads(&self, timeout: Duration) -> io::Result<()> {
-        self.set_read_timeout(Some(timeout))
-    }
-
-    fn stop_blocking(&self) -> io::Result<()> {
-        self.set_nonblocking(true)
-    }
-}
-
-impl BlockingSocket for UnixStream {
-    fn limit_reads(&self, timeout: Duration) -> io::Result<()> {
-        self.set_read_timeout(Some(timeout))
-    }
-
-    fn stop_blocking(&self) -> io::Result<()> {
-        self.set_nonblocking(true)
-    }
-}
-
-impl BlockingSocket for TlsSocket {
-    fn limit_reads(&self, timeout: Duration) -> io::Result<()> {
-        self.0.sock.limit_reads(timeout)
-    }
-
-    fn stop_blocking(&self) -> io::Result<()> {
-        self.0.sock.stop_blocking()
-    }
-}
+impl<T: Read + Write + AsFd + Send> BlockingSocket for T {}
 
 impl Endpoint {
     /// Connects. Each step of the socket fails after `timeout`. The lookup of a host name has the
@@ -232,15 +193,17 @@ impl Endpoint {
             Self::Tls(host, port, files) => {
                 connect_tls(host, *port, timeout, tls::session(host, files.as_deref())?)
             }
-            Self::Unix(path) => UnixStream::connect(path).and_then(|socket| {
-                socket
-                    .set_write_timeout(Some(timeout))
-                    .map(|()| Box::new(socket) as _)
-            }),
+            Self::Unix(path) => connect_unix(path, timeout),
         };
-        let socket = socket.and_then(|socket| socket.limit_reads(timeout).map(|()| socket));
         socket.with_context(|| format!("cannot connect to {self}"))
     }
+}
+
+fn connect_unix(path: &Path, timeout: Duration) -> io::Result<Box<dyn BlockingSocket>> {
+    let socket = UnixStream::connect(path)?;
+    socket.set_read_timeout(Some(timeout))?;
+    socket.set_write_timeout(Some(timeout))?;
+    Ok(Box::new(socket))
 }
 
 fn connect_tcp(host: &str, port: u16, timeout: Duration) -> io::Result<TcpStream> {

@@ -3,6 +3,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
 use anyhow::{anyhow, ensure};
@@ -31,10 +32,7 @@ struct Authorities {
 /// system only if none is named. Otherwise a public certificate would be enough to get a password
 /// that is meant for a private network.
 fn authorities(files: Option<&TlsFiles>) -> anyhow::Result<Authorities> {
-    let mut named = files
-        .map(TlsFiles::authorities)
-        .transpose()?
-        .unwrap_or_default();
+    let mut named = files.map_or(Ok(Vec::new()), TlsFiles::authorities)?;
     if let Some(dir) = files.and_then(|files| files.overrides.authority_dir.as_deref()) {
         named.extend(rustls_native_certs::load_certs_from_paths(None, Some(dir)).certs);
         ensure!(
@@ -125,6 +123,12 @@ impl Read for TlsSocket {
             conn.process_new_packets()
                 .map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?;
         }
+    }
+}
+
+impl AsFd for TlsSocket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.sock.as_fd()
     }
 }
 

@@ -6,7 +6,7 @@
 use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::connection::{ServerConnection, text_of};
+use crate::connection::{ServerConnection, number_in, text_of};
 use crate::endpoint::ServerTarget;
 use larder_base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot, SpreadDatabase};
 
@@ -120,9 +120,8 @@ impl Topology {
             && let OwnedFrame::Array(databases) = link.call(&["CLUSTER", "DATABASES"])?
         {
             let info = link.call_fields(&["CLUSTER", "INFO"])?;
-            topology.spread = info
-                .get("cluster_spread_database")
-                .and_then(|db| SpreadDatabase::new(db.parse().ok()?))
+            topology.spread = number_in(&info, "cluster_spread_database")
+                .and_then(SpreadDatabase::new)
                 .context("invalid reply to CLUSTER INFO")?;
             let nodes = link.call_text(&["CLUSTER", "NODES"])?;
             for database in &databases {
