@@ -161,23 +161,18 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
 
 /// Logs the settings that matter to an operator at the start.
 fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
+    let config = hub.config.load();
     let addresses: Vec<String> = clients.iter().map(SocketAddr::to_string).collect();
-    let pages = http.map_or(&[][..], HttpServer::local_addrs);
-    let scheme = if hub.config.load().tls_metrics {
-        "https"
-    } else {
-        "http"
+    let page = match http.and_then(|http| http.local_addrs().first()) {
+        Some(address) if config.tls_metrics => format!("https://{address}/"),
+        Some(address) => format!("http://{address}/"),
+        None => "none".to_owned(),
     };
-    let page = pages.first().map_or_else(
-        || "none".to_owned(),
-        |address| format!("{scheme}://{address}/"),
-    );
 
     let maxmemory = match hub.keyspace.limit_bytes() {
         0 => "none".to_owned(),
         bytes => human_memory(bytes),
     };
-    let config = hub.config.load();
     let keys = match config.snapshot_paths() {
         Some(paths) if config.saves_unasked() => format!("snapshots go to {}", paths.rdb.display()),
         Some(_) => "keys are kept in memory only, unless a client sends SAVE".to_owned(),

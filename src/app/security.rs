@@ -31,15 +31,11 @@ pub(crate) fn follow_config(hub: &Arc<Hub>) {
             let Some(hub) = weak.upgrade() else {
                 return Ok(());
             };
-            let tls = |c: &Config| {
-                (
-                    c.tls_cert_file.clone(),
-                    c.tls_key_file.clone(),
-                    c.tls_ca_cert_file.clone(),
-                    c.tls_auth_clients,
-                )
-            };
-            if tls(before) != tls(after) {
+            if before.tls_cert_file != after.tls_cert_file
+                || before.tls_key_file != after.tls_key_file
+                || before.tls_ca_cert_file != after.tls_ca_cert_file
+                || before.tls_auth_clients != after.tls_auth_clients
+            {
                 load_certificates(&hub, after).map_err(|error| ("tls-cert-file", error.0))?;
             }
             Ok(())
@@ -134,22 +130,23 @@ pub(crate) fn start(hub: &Arc<Hub>) -> anyhow::Result<SyncSender<()>> {
 }
 
 fn warn_if_open(hub: &Hub, config: &Config) {
+    if !hub.security.users.default_user().is_open() {
+        return;
+    }
     let is_reachable =
         !config.protected_mode && config.bind.iter().any(|address| !address.ip.is_loopback());
-    if is_reachable && config.port != 0 && hub.security.users.default_user().is_open() {
+    if is_reachable && config.port != 0 {
         warn!(
             "every client that reaches port {} may read and change all keys; set requirepass",
             config.port
         );
     }
-    if config.tls_auth_clients_user == CertificateUser::CommonName
-        && hub.security.users.default_user().is_open()
-    {
+    if config.tls_auth_clients_user == CertificateUser::CommonName {
         warn!(
             "clients with a certificate may also act as the user default, which needs no password; set requirepass"
         );
     }
-    if config.admin_port != 0 && config.port == 0 && hub.security.users.default_user().is_open() {
+    if config.admin_port != 0 && config.port == 0 {
         warn!(
             "admin-port needs no certificate, so every local process may read and change all keys; set requirepass"
         );

@@ -144,13 +144,8 @@ pub(crate) fn start(
     clients: &[SocketAddr],
     restored: Option<RestoredNode>,
 ) -> anyhow::Result<NodeThread> {
-    let (saved, file) = restored
-        .map(|restored| (restored.node, restored.file))
-        .unzip();
-    let loaded = saved
-        .clone()
-        .zip(file)
-        .map(|(node, file)| LoadedSnapshot::new(hub, node, file));
+    let saved = restored.as_ref().map(|restored| restored.node.clone());
+    let loaded = restored.map(|restored| LoadedSnapshot::new(hub, restored));
     let settings = NodeConfig {
         saved,
         ..settings(config, clients)?
@@ -187,42 +182,31 @@ pub(crate) fn start(
 
         runtime.block_on(async {
             let listen = settings.listen.clone();
-            let threads = NodeThreads::new(
-                replication
-                    .iter()
-                    .map(|thread| thread.runtime.clone())
-                    .collect(),
-            )
-            .with_raft(raft.runtime.clone());
-            match start_node(
-                Arc::clone(&hub),
-                settings,
-                Arc::new(TcpNet),
-                threads,
-                Rng::from_entropy(),
-            )
-            .await
-            {
-                Ok(node) => {
-                    follow_maxmemory(&hub, &node);
-                    secret::follow_files(&node, listen);
-                    tokio::spawn(users::save_changes(Arc::clone(&node)));
-                    tokio::spawn(rules::save_changes(Arc::clone(&node)));
-                    tokio::spawn(losses::save_changes(Arc::clone(&hub)));
-                    drop(report.send(Ok(())));
-                    if let Some(loaded) = loaded {
-                        tokio::spawn(loaded.release(Arc::clone(&node)));
-                    }
+            let runtimes = replication.iter().map(|thread| thread.runtime.clone());
+            let threads = NodeThreads::new(runtimes.collect()).with_raft(raft.runtime.clone());
+            let net = Arc::new(TcpNet);
+            let rng = Rng::from_entropy();
+            let node = match start_node(Arc::clone(&hub), settings, net, threads, rng).await {
+                Ok(node) => node,
+                Err(why) => return drop(report.send(Err(why.into()))),
+            };
 
-                    if let Some(state) = until_stopped(&node).await {
-                        drop(report_stop.send(state));
-                    }
-                    // The node stays until its last clients have gone, because it still redirects
-                    // them, and still votes.
-                    let _ = clients_gone.await;
-                }
-                Err(why) => drop(report.send(Err(why.into()))),
+            follow_maxmemory(&hub, &node);
+            secret::follow_files(&node, listen);
+            tokio::spawn(users::save_changes(Arc::clone(&node)));
+            tokio::spawn(rules::save_changes(Arc::clone(&node)));
+            tokio::spawn(losses::save_changes(Arc::clone(&hub)));
+            drop(report.send(Ok(())));
+            if let Some(loaded) = loaded {
+                tokio::spawn(loaded.release(Arc::clone(&node)));
             }
+
+            if let Some(state) = until_stopped(&node).await {
+                drop(report_stop.send(state));
+            }
+            // The node stays until its last clients have gone, because it still redirects them, and
+            // still votes.
+            let _ = clients_gone.await;
         })
     };
 
@@ -335,20 +319,14 @@ pub(super) fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Resul
 
 /// Rejects texts that other nodes or clients would ignore, since they would not report the reason.
 fn check_texts(config: &Config) -> anyhow::Result<()> {
-    for (name, host) in [
-        (
-            "cluster-announce-hostname",
-            &config.cluster_announce_hostname,
-        ),
-        (
-            "cluster-announce-external-host",
-            &config.cluster_announce_external_host,
-        ),
-    ] {
-        if !is_host(host) {
-            bail!("{name}: '{host}' is neither an IP address nor a host name");
-        }
-    }
+    check_host(
+        "cluster-announce-hostname",
+        &config.cluster_announce_hostname,
+    )?;
+    check_host(
+        "cluster-announce-external-host",
+        &config.cluster_announce_external_host,
+    )?;
 
     if config.sentinel_master_name.is_empty() || !is_safe_text(&config.sentinel_master_name) {
         bail!(
@@ -370,11 +348,14 @@ fn check_texts(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether a text is a valid host in replies and gossip; empty is valid.
-fn is_host(text: &str) -> bool {
+/// Checks that the parameter `name` has a host that is valid in replies and gossip; empty is valid.
+fn check_host(name: &str, host: &str) -> anyhow::Result<()> {
     let is_safe =
         |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b':');
-    text.len() <= HOST_MAX_BYTES && text.bytes().all(is_safe)
+    if host.len() > HOST_MAX_BYTES || !host.bytes().all(is_safe) {
+        bail!("{name}: '{host}' is neither an IP address nor a host name");
+    }
+    Ok(())
 }
 
 /// Listening addresses for other nodes: those of `cluster-bind` that this machine has, or else
@@ -387,23 +368,21 @@ fn listen_addresses(
     // Binding is the only test for an address; the port does not matter.
     let is_there =
         |address: &&BindAddress| !address.optional || UdpSocket::bind((address.ip, 0)).is_ok();
-    let mut ips: Vec<IpAddr> = match config.cluster_bind.as_slice() {
-        [] => clients.iter().map(SocketAddr::ip).collect(),
-        addresses => addresses
+    let at_port = |ip| SocketAddr::new(ip, port);
+    let mut addresses: Vec<SocketAddr> = match config.cluster_bind.as_slice() {
+        [] => clients.iter().map(|client| at_port(client.ip())).collect(),
+        configured => configured
             .iter()
             .filter(is_there)
-            .map(|address| address.ip)
+            .map(|address| at_port(address.ip))
             .collect(),
     };
 
-    if ips.is_empty() {
+    if addresses.is_empty() {
         bail!("cluster-bind: this machine has none of these addresses");
     }
-    ips.dedup();
-    Ok(ips
-        .into_iter()
-        .map(|ip| SocketAddr::new(ip, port))
-        .collect())
+    addresses.dedup();
+    Ok(addresses)
 }
 
 /// The address to announce for the listeners `own`: those for nodes, or those for clients.

@@ -17,7 +17,7 @@ use larder_cluster_rules::absences::SnapshotProgress;
 use larder_cluster_rules::saved_node::SavedNode;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_hub::Hub;
-use larder_persistence::restart::LoadedFile;
+use larder_persistence::restart::{LoadedFile, RestoredNode};
 
 /// A thread that tells the other nodes of the progress of a snapshot, until the value is dropped.
 pub(crate) struct ProgressReports {
@@ -98,7 +98,8 @@ pub(crate) struct LoadedSnapshot {
 
 impl LoadedSnapshot {
     /// Call it before the node starts, because that purges keys.
-    pub(crate) fn new(hub: &Hub, node: SavedNode, file: LoadedFile) -> Self {
+    pub(crate) fn new(hub: &Hub, restored: RestoredNode) -> Self {
+        let RestoredNode { node, file } = restored;
         let keys = SlotSet::all()
             .iter()
             .map(|slot| (slot, hub.keyspace.slot_len(slot) as u64))
