@@ -11,8 +11,9 @@ use clap_complete::Shell;
 use crate::cluster::ClusterTask;
 use crate::cluster::demo::DemoArgs;
 use crate::console::args::ConsoleArgs;
+use crate::import_export::ImportArgs;
 use crate::import_export::estimate::EstimateArgs;
-use crate::import_export::{ExportArgs, ImportArgs};
+use crate::import_export::export::ExportArgs;
 use crate::watch::events::EventsArgs;
 use larder_redis_client::endpoint::{DEFAULT_PORT, ServerUrl};
 
@@ -28,28 +29,11 @@ pub(crate) enum Task {
     Healthcheck(ProbeArgs),
     /// Show the health of a server or of its cluster; exit with 0 if ok, 2 if degraded, 3 if down
     #[command(alias = "info")]
-    Status {
-        #[command(flatten)]
-        server: ServerFlags,
-        /// Print one JSON object
-        #[arg(long)]
-        json: bool,
-    },
+    Status(ReportArgs),
     /// Say what more or less memory would do to the hit ratio, and suggest rules
-    Advise {
-        #[command(flatten)]
-        server: ServerFlags,
-        /// Print one JSON object
-        #[arg(long)]
-        json: bool,
-    },
+    Advise(ReportArgs),
     /// List what has happened: nodes that came and went, rebalances, flushes, changed settings
-    Events {
-        #[command(flatten)]
-        events: EventsArgs,
-        #[command(flatten)]
-        server: ServerFlags,
-    },
+    Events(EventsArgs),
     /// Administer a cluster through one of its nodes, or start one to try it out
     #[command(subcommand, arg_required_else_help = false)]
     Cluster(ClusterWord),
@@ -57,19 +41,9 @@ pub(crate) enum Task {
     /// not work
     Estimate(EstimateArgs),
     /// Copy the keys of a Redis or Valkey and follow its changes, or load an RDB file
-    Import {
-        #[command(flatten)]
-        import: ImportArgs,
-        #[command(flatten)]
-        server: ServerFlags,
-    },
+    Import(ImportArgs),
     /// Write the keys of a server or of a whole cluster to one RDB file
-    Export {
-        #[command(flatten)]
-        export: ExportArgs,
-        #[command(flatten)]
-        server: ServerFlags,
-    },
+    Export(ExportArgs),
     /// Print the completions for a shell
     Completions {
         /// The shell; for bash, load them with `source <(larder completions bash)`
@@ -86,6 +60,16 @@ pub(crate) enum ClusterWord {
     Demo(DemoArgs),
     #[command(flatten)]
     Task(Box<ClusterTask>),
+}
+
+/// The flags of a subcommand that reports on a server.
+#[derive(Debug, Args)]
+pub(crate) struct ReportArgs {
+    #[command(flatten)]
+    pub server: ServerFlags,
+    /// Print one JSON object
+    #[arg(long)]
+    pub json: bool,
 }
 
 /// The flags of `healthcheck`.

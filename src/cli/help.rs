@@ -119,11 +119,7 @@ fn flag(param: &'static Param) -> Arg {
         .trim_end_matches('.');
     Arg::new(param.name)
         .long(param.name)
-        .short(if param.name == "port" {
-            Some('p')
-        } else {
-            None
-        })
+        .short((param.name == "port").then_some('p'))
         .value_name(if param.many { "VALUE ..." } else { "VALUE" })
         .help_heading(param.section)
         .hide_short_help(!COMMON.contains(&param.name))

@@ -52,10 +52,10 @@ use anyhow::{Context, anyhow, bail};
 use clap::error::ErrorKind;
 use clap::{ArgMatches, FromArgMatches, Subcommand};
 
-use crate::args::{ClusterWord, ServerFlags, Task};
-use crate::cluster::{ClusterCommand, demo};
+use crate::args::{ClusterWord, ReportArgs, ServerFlags, Task};
+use crate::cluster::demo;
 use crate::console::{Console, Manner};
-use crate::import_export::{Transfer, estimate};
+use crate::import_export::{Import, estimate, export};
 pub use crate::output::Output;
 use crate::output::{complain, print_raw, say, unless_closed};
 use crate::startup::Sources;
@@ -181,11 +181,9 @@ pub fn parse(
     }
 
     let product = product_of(program);
-    defaults.environment.dialect = if product.is_some() {
-        Dialect::Redis
-    } else {
-        Dialect::Larder
-    };
+    if product.is_some() {
+        defaults.environment.dialect = Dialect::Redis;
+    }
     server(&texts, defaults, product)
 }
 
@@ -288,7 +286,7 @@ fn subcommand(
         own_matches = inner;
     }
 
-    let copies_keys = matches!(task, Task::Import { .. } | Task::Export { .. });
+    let copies_keys = matches!(task, Task::Import(_) | Task::Export(_));
     let with_url = |flags: &ServerFlags| {
         let mut flags = flags.clone();
         let database = flags.apply_url(own_matches)?;
@@ -316,28 +314,22 @@ fn subcommand(
             let probe = defaults.healthcheck(&args)?;
             Invocation::run_to_end(move || probe.run())
         }
-        Task::Status { server, json } => {
+        Task::Status(ReportArgs { server, json }) => {
             let target = target_of(&server)?;
             Invocation::run(move || report::status(&target, json))
         }
-        Task::Advise { server, json } => {
+        Task::Advise(ReportArgs { server, json }) => {
             let target = target_of(&server)?;
             Invocation::run(move || advise::run(&target, json).map(Output::success))
         }
-        Task::Events {
-            events: args,
-            server,
-        } => {
-            let target = target_of(&server)?;
-            Invocation::run_to_end(move || unless_closed(events::run(&target, args)))
+        Task::Events(args) => {
+            let target = target_of(&args.server)?;
+            Invocation::run_to_end(move || unless_closed(events::run(&target, &args)))
         }
         Task::Cluster(ClusterWord::Demo(args)) => Invocation::run_to_end(move || demo::run(&args)),
         Task::Cluster(ClusterWord::Task(task)) => {
-            let command = ClusterCommand {
-                target: target_of(task.server())?,
-                task: *task,
-            };
-            Invocation::run(move || command.run())
+            let target = target_of(task.server())?;
+            Invocation::run(move || task.run(&target))
         }
         Task::Estimate(args) => {
             let config = Sources::new(None, &defaults.environment)
@@ -345,14 +337,14 @@ fn subcommand(
                 .config;
             Invocation::run(move || estimate::run(&args, &config, &complain))
         }
-        Task::Import { import, server } => {
-            let (target, config) = defaults.target(&with_url(&server)?)?;
-            let transfer = Transfer::import(&import, &config)?;
-            Invocation::run(move || transfer.run(&target, &complain))
+        Task::Import(args) => {
+            let (target, config) = defaults.target(&with_url(&args.server)?)?;
+            let import = Import::new(args, &config)?;
+            Invocation::run(move || import.run(&target, &complain))
         }
-        Task::Export { export, server } => {
-            let target = target_of(&server)?;
-            Invocation::run(move || Transfer::Export(export).run(&target, &complain))
+        Task::Export(args) => {
+            let target = target_of(&args.server)?;
+            Invocation::run(move || export::run(&target, &args, &complain).map(Output::success))
         }
         Task::Completions { shell } => Invocation::Print(help::completions(shell)),
         Task::Man => Invocation::Print(help::manual()?),

@@ -46,11 +46,6 @@ fn open(path: &str) -> anyhow::Result<Arc<File>> {
 }
 
 impl LogControl {
-    /// Sets the minimum severity of log lines.
-    fn set_level(&self, level: LogLevel) -> anyhow::Result<()> {
-        Ok(self.level.reload(filter(level))?)
-    }
-
     /// Reopens `logfile`, so that logging continues in a new file after logrotate has renamed the
     /// old one.
     pub fn reopen(&self) {
@@ -68,8 +63,8 @@ impl LogControl {
             if old.loglevel == new.loglevel {
                 return Ok(());
             }
-            self.set_level(new.loglevel)
-                .map_err(|why| ("loglevel", format!("{why:#}")))
+            let reloaded = self.level.reload(filter(new.loglevel));
+            reloaded.map_err(|why| ("loglevel", why.to_string()))
         })
     }
 }

@@ -34,8 +34,8 @@ pub(crate) struct OutputClosed;
 ///
 /// # Errors
 /// [`OutputClosed`], or those of the system.
-pub(crate) fn print(text: &[u8]) -> anyhow::Result<()> {
-    print_raw(escape_controls(text).as_bytes())
+pub(crate) fn print(text: impl AsRef<[u8]>) -> anyhow::Result<()> {
+    print_raw(escape_controls(text.as_ref()).as_bytes())
 }
 
 /// As [`print()`], but unchanged: for the program's own texts, and for replies that a script wants
@@ -56,7 +56,7 @@ pub(crate) fn print_raw(bytes: &[u8]) -> anyhow::Result<()> {
 /// # Errors
 /// Those of the system.
 pub(crate) fn say(text: &str) -> anyhow::Result<()> {
-    unless_closed(print(text.as_bytes()))
+    unless_closed(print(text))
 }
 
 /// Writes a line to the standard error, with its control characters escaped.
@@ -70,13 +70,10 @@ pub(crate) fn complain(line: &str) {
 /// # Errors
 /// All others.
 pub(crate) fn unless_closed<T: Default>(outcome: anyhow::Result<T>) -> anyhow::Result<T> {
-    outcome.or_else(|error| {
-        if error.is::<OutputClosed>() {
-            Ok(T::default())
-        } else {
-            Err(error)
-        }
-    })
+    match outcome {
+        Err(error) if error.is::<OutputClosed>() => Ok(T::default()),
+        outcome => outcome,
+    }
 }
 
 /// Escapes all that a terminal would obey, except tabs and the ends of lines. JSON stays valid:

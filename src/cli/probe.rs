@@ -6,7 +6,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
 use larder_redis_client::connection::{Fields, ServerConnection, fields_of, text_of};
@@ -85,26 +85,20 @@ fn check_cluster(reply: &OwnedFrame) -> anyhow::Result<()> {
     let OwnedFrame::BulkString(info) = reply else {
         return Ok(());
     };
-    if String::from_utf8_lossy(info)
-        .lines()
-        .any(|line| line == "cluster_state:ok")
-    {
-        return Ok(());
+    let info = String::from_utf8_lossy(info);
+    if !info.lines().any(|line| line == "cluster_state:ok") {
+        bail!("the server is not ready: cluster_state is not ok (see CLUSTER INFO)");
     }
-    Err(anyhow!(
-        "the server is not ready: cluster_state is not ok (see CLUSTER INFO)"
-    ))
+    Ok(())
 }
 
 /// Checks the reply to INFO. A link that is down for a while is healthy, as the server connects
 /// again.
 fn check_primary_link(info: &Fields) -> anyhow::Result<()> {
-    match info.get("master_link_error") {
-        Some(reason) => Err(anyhow!(
-            "the server is not ready: its replication has stopped: {reason}"
-        )),
-        None => Ok(()),
+    if let Some(reason) = info.get("master_link_error") {
+        bail!("the server is not ready: its replication has stopped: {reason}");
     }
+    Ok(())
 }
 
 /// Checks `/readyz`. A closed port is healthy, because the page may be disabled.
@@ -117,13 +111,11 @@ fn check_ready(endpoint: &Endpoint, timeout: Duration) -> anyhow::Result<()> {
     let sent = socket.get_mut().write_all(request.as_bytes());
     sent.with_context(|| format!("cannot request /readyz from {endpoint}"))?;
     let status = line(&mut socket)?;
-    if status.split(' ').nth(1) == Some("200") {
-        return Ok(());
+    if status.split(' ').nth(1) != Some("200") {
+        let reason = reason(&mut socket).unwrap_or(status);
+        bail!("the server is not ready: {reason}");
     }
-    Err(anyhow!(
-        "the server is not ready: {}",
-        reason(&mut socket).unwrap_or(status)
-    ))
+    Ok(())
 }
 
 /// The reason in the body of the response.

@@ -57,7 +57,12 @@ impl<'a, T> Table<'a, T> {
 
     /// The whole table, each line with its end.
     pub(crate) fn text(&self) -> String {
-        self.lines(usize::MAX)
+        self.text_within(usize::MAX)
+    }
+
+    /// As [`Self::text`], but fitted to `max_width`.
+    pub(crate) fn text_within(&self, max_width: usize) -> String {
+        self.lines(max_width)
             .iter()
             .map(|line| format!("{}\n", line.trim_end()))
             .collect()
@@ -65,7 +70,7 @@ impl<'a, T> Table<'a, T> {
 
     /// The titles and the rows, all of the same width. To stay within `max_width`, it cuts long
     /// texts, and then leaves out the last columns.
-    pub(crate) fn lines(&self, max_width: usize) -> Vec<String> {
+    fn lines(&self, max_width: usize) -> Vec<String> {
         let widths = self.widths(max_width);
         let line = |row: usize| {
             let cells = self.columns.iter().zip(&widths).map(|(column, width)| {

@@ -130,13 +130,10 @@ fn is_own_endpoint(endpoint: &Endpoint, config: &Config) -> bool {
         Endpoint::Unix(path) => return *path == Path::new(&config.unixsocket),
         Endpoint::Tcp(host, port) | Endpoint::Tls(host, port, _) => (host, *port),
     };
-    let ip = if host.eq_ignore_ascii_case("localhost") {
-        Ok(Ipv4Addr::LOCALHOST.into())
-    } else {
-        host.parse()
-    };
-    let Ok(ip): Result<IpAddr, _> = ip else {
-        return false;
+    let ip: IpAddr = match host.parse() {
+        Ok(ip) => ip,
+        Err(_) if host.eq_ignore_ascii_case("localhost") => Ipv4Addr::LOCALHOST.into(),
+        Err(_) => return false,
     };
 
     let covers = |bound: &BindAddress| {

@@ -1,6 +1,6 @@
 //! The state of one node and of its slot table, from CLUSTER INFO.
 
-use larder_redis_client::connection::{Fields, ServerConnection};
+use larder_redis_client::connection::{Fields, ServerConnection, number_in};
 
 /// The fields of CLUSTER INFO. One that the node's release lacks is empty.
 #[derive(Clone, Debug, Default)]
@@ -20,7 +20,7 @@ impl ClusterInfo {
     }
 
     pub(crate) fn number(&self, name: &str) -> Option<u64> {
-        self.text(name).parse().ok()
+        number_in(&self.0, name)
     }
 
     /// The ids of the voters.

@@ -17,7 +17,7 @@ pub(crate) mod nodes;
 mod status;
 mod wait;
 
-use crate::args::ServerFlags;
+use crate::args::{ReportArgs, ServerFlags};
 use crate::cluster::nodes::NodeEntry;
 use crate::output::Output;
 use crate::target::{with_address, with_force_flag};
@@ -34,17 +34,11 @@ use std::time::Duration;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A subcommand and its arguments. The comments on variants and fields are the help texts.
-#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
+#[derive(Debug, Subcommand)]
 pub(crate) enum ClusterTask {
     /// Show health, nodes, slots, databases and migrations; exit with 0 if ok, 2 if degraded, 3 if
     /// down
-    Status {
-        #[command(flatten)]
-        server: ServerFlags,
-        /// Print one JSON object
-        #[arg(long)]
-        json: bool,
-    },
+    Status(ReportArgs),
     /// Migrate a node's slots to the others, then remove the node; forget a node that is down
     Drain {
         #[command(flatten)]
@@ -107,7 +101,7 @@ pub(crate) enum ClusterTask {
 }
 
 /// A subcommand of `larder cluster config`.
-#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
+#[derive(Debug, Subcommand)]
 pub(crate) enum ConfigTask {
     /// Run CONFIG SET at all nodes; fail if one is not reached
     Set {
@@ -126,7 +120,7 @@ pub(crate) enum ConfigTask {
 impl ClusterTask {
     /// The flags that name the node to contact.
     pub(crate) fn server(&self) -> &ServerFlags {
-        let (Self::Status { server, .. }
+        let (Self::Status(ReportArgs { server, .. })
         | Self::Drain { server, .. }
         | Self::Undrain { server, .. }
         | Self::Recover { server, .. }
@@ -136,154 +130,117 @@ impl ClusterTask {
         | Self::Wait { server, .. }) = self;
         server
     }
-}
 
-/// A subcommand and the node to contact.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ClusterCommand {
-    pub target: ServerTarget,
-    pub task: ClusterTask,
-}
-
-impl ClusterCommand {
-    /// Runs the subcommand. The error is one line for the user.
-    pub(crate) fn run(&self) -> anyhow::Result<Output> {
-        self.execute().map_err(|error| {
+    /// Runs the subcommand through the node at `target`. The error is one line for the user.
+    pub(crate) fn run(&self, target: &ServerTarget) -> anyhow::Result<Output> {
+        self.execute(target).map_err(|error| {
             let text = format!("{error:#}");
             if text.contains("cluster support disabled") {
                 anyhow!("{text}; `larder status` shows a single server, and `larder cluster demo` starts a cluster")
             } else {
-                anyhow!(with_address(&with_force_flag(&text), &self.target.endpoint))
+                anyhow!(with_address(&with_force_flag(&text), &target.endpoint))
             }
         })
     }
 
-    fn execute(&self) -> anyhow::Result<Output> {
-        let text = match &self.task {
-            ClusterTask::Status { json, .. } => return status::run(&self.target, *json),
-            ClusterTask::Drain { node, force, .. } => self.drain(node, *force),
-            ClusterTask::Undrain { node, .. } => self.undrain(node.as_deref()),
-            ClusterTask::Recover { force, .. } => self.recover(*force),
-            ClusterTask::Replicas { count, .. } => self.set_replicas(*count),
-            ClusterTask::MoveDatabase { database, node, .. } => self.move_database(*database, node),
-            ClusterTask::Config(ConfigTask::Set { pairs, .. }) => self.set_parameters(pairs),
-            ClusterTask::Wait { size, timeout, .. } => {
-                wait::run(&self.target, *size as usize, *timeout)
+    fn execute(&self, target: &ServerTarget) -> anyhow::Result<Output> {
+        let contacted = || nodes::contacted(target);
+        let text = match self {
+            Self::Status(args) => return status::run(target, args.json),
+            Self::Drain { node, force, .. } => drain(&contacted()?, node, *force),
+            Self::Undrain { node, .. } => undrain(&contacted()?, node.as_deref()),
+            Self::Recover { force, .. } => recover(&contacted()?, *force),
+            Self::Replicas { count, .. } => set_replicas(&contacted()?, *count),
+            Self::MoveDatabase { database, node, .. } => {
+                move_database(&contacted()?, *database, node)
             }
+            Self::Config(ConfigTask::Set { pairs, .. }) => set_parameters(&contacted()?, pairs),
+            Self::Wait { size, timeout, .. } => wait::run(target, *size as usize, *timeout),
         };
-        Ok(Output::success(with_address(&text?, &self.target.endpoint)))
-    }
-
-    fn drain(&self, node: &str, force: bool) -> anyhow::Result<String> {
-        let target = nodes::contacted(&self.target)?;
-        let NodeEntry {
-            id,
-            address,
-            is_absent,
-            ..
-        } = nodes::find(&target, node)?;
-        let mut words = vec!["CLUSTER", "DRAIN", &id];
-        if force {
-            words.push("FORCE");
-        }
-        change(&target, &words)?;
-        let effect = if is_absent {
-            "is down, and the cluster forgets it"
-        } else {
-            "is draining"
-        };
-        Ok(format!(
-            "{id} at {address} {effect}; `larder cluster status` shows the progress\n"
-        ))
-    }
-
-    fn undrain(&self, node: Option<&str>) -> anyhow::Result<String> {
-        let target = nodes::contacted(&self.target)?;
-        let id = match node {
-            // The other nodes no longer list a node that has left, so ask the node itself.
-            None => ServerConnection::open(&target)?.call_text(&["CLUSTER", "MYID"])?,
-            Some(node) => nodes::find(&target, node)?.id,
-        };
-        change(&target, &["CLUSTER", "UNDRAIN", &id])?;
-        Ok(format!(
-            "{id} is no longer draining; `larder cluster status` shows the progress\n"
-        ))
-    }
-
-    fn recover(&self, force: bool) -> anyhow::Result<String> {
-        change(
-            &nodes::contacted(&self.target)?,
-            if force {
-                &["CLUSTER", "RECOVER", "FORCE"]
-            } else {
-                &["CLUSTER", "RECOVER"]
-            },
-        )?;
-        Ok(String::from(
-            "recovering the cluster from this node's slot table; `larder cluster status` shows the progress\n",
-        ))
-    }
-
-    fn set_replicas(&self, count: u64) -> anyhow::Result<String> {
-        change(
-            &nodes::contacted(&self.target)?,
-            &["CLUSTER", "SET-REPLICAS", &count.to_string()],
-        )?;
-        let replicas = counted(count, "replica");
-        Ok(format!(
-            "each slot will have {replicas}; `larder cluster status` shows the progress\n"
-        ))
-    }
-
-    /// Returns when the slot table has the move, so that `larder cluster wait` may follow.
-    fn move_database(&self, database: u64, node: &str) -> anyhow::Result<String> {
-        let target = nodes::contacted(&self.target)?;
-        let NodeEntry { id, address, .. } = nodes::find(&target, node)?;
-        change(
-            &target,
-            &["CLUSTER", "MOVE-DATABASE", &database.to_string(), &id],
-        )?;
-        Ok(format!(
-            "database {database} moves to {id} at {address}; `larder cluster status` shows the progress\n"
-        ))
-    }
-
-    /// Runs CONFIG SET at all nodes. If the contacted node refuses it, no node has changed.
-    fn set_parameters(&self, pairs: &[String]) -> anyhow::Result<String> {
-        let target = nodes::contacted(&self.target)?;
-        if !pairs.len().is_multiple_of(2) {
-            bail!("expected pairs of a name and a value; put a value of several words in quotes");
-        }
-        let words: Vec<&str> = ["CONFIG", "SET"]
-            .into_iter()
-            .chain(pairs.iter().map(String::as_str))
-            .collect();
-        let mut connection = ServerConnection::open(&target)?;
-        let mut others = nodes::list(&mut connection)?;
-        let count = others.len();
-        others.retain(|node| !node.myself);
-        connection.call(&words)?;
-        let results = nodes::ask_each(&target, &others, |connection| connection.call(&words));
-        let mut failures = Vec::new();
-        for (node, result) in others.iter().zip(results) {
-            if let Err(why) = result {
-                failures.push(format!("{} ({why:#})", node.address));
-            }
-        }
-        if !failures.is_empty() {
-            bail!(
-                "changed at {} of {count} nodes, but not at {}",
-                count - failures.len(),
-                failures.join(", ")
-            );
-        }
-        Ok(format!("changed at {}\n", counted(count as u64, "node")))
+        Ok(Output::success(with_address(&text?, &target.endpoint)))
     }
 }
 
-/// Sends a command that changes the cluster, and waits for its outcome.
-fn change(target: &ServerTarget, words: &[&str]) -> anyhow::Result<()> {
+fn drain(target: &ServerTarget, node: &str, force: bool) -> anyhow::Result<String> {
+    let node = nodes::find(target, node)?;
+    let mut words = vec!["CLUSTER", "DRAIN", &node.id];
+    words.extend(force.then_some("FORCE"));
+    let effect = if node.is_absent {
+        "is down, and the cluster forgets it"
+    } else {
+        "is draining"
+    };
+    let effect = format!("{} at {} {effect}", node.id, node.address);
+    change(target, &words, &effect)
+}
+
+fn undrain(target: &ServerTarget, node: Option<&str>) -> anyhow::Result<String> {
+    let id = match node {
+        // The other nodes no longer list a node that has left, so ask the node itself.
+        None => ServerConnection::open(target)?.call_text(&["CLUSTER", "MYID"])?,
+        Some(node) => nodes::find(target, node)?.id,
+    };
+    let effect = format!("{id} is no longer draining");
+    change(target, &["CLUSTER", "UNDRAIN", &id], &effect)
+}
+
+fn recover(target: &ServerTarget, force: bool) -> anyhow::Result<String> {
+    let mut words = vec!["CLUSTER", "RECOVER"];
+    words.extend(force.then_some("FORCE"));
+    let effect = "recovering the cluster from this node's slot table";
+    change(target, &words, effect)
+}
+
+fn set_replicas(target: &ServerTarget, count: u64) -> anyhow::Result<String> {
+    let words = ["CLUSTER", "SET-REPLICAS", &count.to_string()];
+    let effect = format!("each slot will have {}", counted(count, "replica"));
+    change(target, &words, &effect)
+}
+
+/// Returns when the slot table has the move, so that `larder cluster wait` may follow.
+fn move_database(target: &ServerTarget, database: u64, node: &str) -> anyhow::Result<String> {
+    let NodeEntry { id, address, .. } = nodes::find(target, node)?;
+    let words = ["CLUSTER", "MOVE-DATABASE", &database.to_string(), &id];
+    let effect = format!("database {database} moves to {id} at {address}");
+    change(target, &words, &effect)
+}
+
+/// Runs CONFIG SET at all nodes. If the contacted node refuses it, no node has changed.
+fn set_parameters(target: &ServerTarget, pairs: &[String]) -> anyhow::Result<String> {
+    if !pairs.len().is_multiple_of(2) {
+        bail!("expected pairs of a name and a value; put a value of several words in quotes");
+    }
+    let mut words = vec!["CONFIG", "SET"];
+    words.extend(pairs.iter().map(String::as_str));
+    let mut connection = ServerConnection::open(target)?;
+    let mut others = nodes::list(&mut connection)?;
+    let count = others.len();
+    others.retain(|node| !node.myself);
+    connection.call(&words)?;
+    let results = nodes::ask_each(target, &others, |connection| connection.call(&words));
+    let mut failures = Vec::new();
+    for (node, result) in others.iter().zip(results) {
+        if let Err(why) = result {
+            failures.push(format!("{} ({why:#})", node.address));
+        }
+    }
+    if !failures.is_empty() {
+        bail!(
+            "changed at {} of {count} nodes, but not at {}",
+            count - failures.len(),
+            failures.join(", ")
+        );
+    }
+    Ok(format!("changed at {}\n", counted(count as u64, "node")))
+}
+
+/// Sends a command that changes the cluster, and waits for its outcome. Returns the line that tells
+/// the user of its `effect`.
+fn change(target: &ServerTarget, words: &[&str], effect: &str) -> anyhow::Result<String> {
     let mut connection = ServerConnection::open(target)?;
     connection.limit_reads(CHANGE_TIMEOUT.max(target.timeout))?;
-    connection.call(words).map(drop)
+    connection.call(words)?;
+    Ok(format!(
+        "{effect}; `larder cluster status` shows the progress\n"
+    ))
 }

@@ -74,7 +74,7 @@ impl Progress {
              # average sizes per key type.  You can use -i 0.1 to sleep 0.1 sec\n\
              # per 100 SCAN commands (not usually needed).\n\n"
         );
-        print(introduction.as_bytes())?;
+        print(introduction)?;
         Ok(Self {
             total_keys: total.parse().unwrap_or(0),
             sampled_keys: 0,
@@ -219,7 +219,7 @@ impl Scan {
                         "{:<6} found so far {} with {size} {unit}",
                         TYPES[kind].0, total.biggest
                     );
-                    print(format!("{label} Biggest {find}\n").as_bytes())?;
+                    print(format!("{label} Biggest {find}\n"))?;
                 }
             }
             Ok(())
@@ -227,21 +227,15 @@ impl Scan {
 
         let mut biggest_lines = String::new();
         let mut total_lines = String::new();
-        for (
-            kind,
-            TypeTotals {
-                keys,
-                size,
-                biggest_size,
-                biggest,
-            },
-        ) in totals.into_iter().enumerate()
-        {
+        for (kind, total) in totals.into_iter().enumerate() {
+            let TypeTotals { keys, size, .. } = total;
             let name = TYPES[kind].0;
             let unit = measure.unit(kind);
-            if biggest_size > 0 {
-                biggest_lines +=
-                    &format!("Biggest {name:>6} found {biggest} has {biggest_size} {unit}\n");
+            if total.biggest_size > 0 {
+                biggest_lines += &format!(
+                    "Biggest {name:>6} found {} has {} {unit}\n",
+                    total.biggest, total.biggest_size
+                );
             }
             let share = 100.0 * ratio(keys, progress.sampled_keys);
             let mean = ratio(size, keys);
@@ -252,13 +246,10 @@ impl Scan {
 
         let mean = ratio(name_bytes, progress.sampled_keys);
         let names = format!("Total key length in bytes is {name_bytes} (avg len {mean:.2})");
-        print(
-            format!(
-                "{}{names}\n\n{biggest_lines}\n{total_lines}",
-                progress.summary_heading()
-            )
-            .as_bytes(),
-        )
+        print(format!(
+            "{}{names}\n\n{biggest_lines}\n{total_lines}",
+            progress.summary_heading()
+        ))
     }
 
     /// Prints the keys with the highest counters of an LFU policy.
@@ -284,10 +275,9 @@ impl Scan {
                 let rank = hottest.partition_point(|(known, _)| *known >= counter);
                 if counter > 0 && rank < HOT_KEYS_MAX {
                     let key = quoted(key);
-                    print(
-                        format!("{label} Hot key {key} found so far with counter {counter}\n")
-                            .as_bytes(),
-                    )?;
+                    print(format!(
+                        "{label} Hot key {key} found so far with counter {counter}\n"
+                    ))?;
                     hottest.insert(rank, (counter, key));
                     hottest.truncate(HOT_KEYS_MAX);
                 }
@@ -299,7 +289,7 @@ impl Scan {
         for (counter, key) in hottest {
             summary += &format!("hot key found with counter: {counter}\tkeyname: {key}\n");
         }
-        print(summary.as_bytes())
+        print(summary)
     }
 }
 

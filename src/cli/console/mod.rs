@@ -245,7 +245,7 @@ fn run(session: &mut Session, args: &ConsoleArgs) -> anyhow::Result<()> {
 fn run_command(session: &mut Session, args: &ConsoleArgs) -> anyhow::Result<()> {
     let words = command_words(args)?;
     if commands::is_help(&words[0]) {
-        return print(commands::help(&words[1..]).as_bytes());
+        return print(commands::help(&words[1..]));
     }
     for round in 0..u64::try_from(args.repeat).unwrap_or(u64::MAX) {
         if round > 0 {

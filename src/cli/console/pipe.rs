@@ -87,7 +87,7 @@ pub(super) fn run(options: &SessionOptions, timeout: Duration) -> anyhow::Result
     if has_last_reply {
         print(b"Last reply received from server.\n")?;
     }
-    print(format!("errors: {errors}, replies: {replies}\n").as_bytes())?;
+    print(format!("errors: {errors}, replies: {replies}\n"))?;
     Ok(errors)
 }
 

@@ -69,12 +69,7 @@ pub(super) fn render(reply: &[u8], words: &[Vec<u8>]) -> Option<String> {
         Ok(size) if size.ws_col > 0 => size.ws_col.into(),
         _ => usize::MAX,
     };
-    let lines: String = table
-        .lines(width)
-        .iter()
-        .map(|line| format!("{}\n", line.trim_end()))
-        .collect();
-    Some(lines + NOTE)
+    Some(table.text_within(width) + NOTE)
 }
 
 /// The value of a field; empty if it is null or absent.

@@ -60,7 +60,7 @@ fn run_line(session: &mut Session, line: &[u8]) -> anyhow::Result<bool> {
                 port.ok_or(InvalidLine("Invalid port"))?,
             )?;
         }
-        _ if is_help(first) => print(help(arguments).as_bytes())?,
+        _ if is_help(first) => print(help(arguments))?,
         (_, []) => session.run(&words)?,
         // A number before a command repeats it.
         _ => match parse_i64(first) {
@@ -84,7 +84,7 @@ fn run_line(session: &mut Session, line: &[u8]) -> anyhow::Result<bool> {
 /// As [`run_line`], but it reports a failure and goes on. The next command connects again.
 fn try_line(session: &mut Session, line: &[u8]) -> anyhow::Result<bool> {
     match run_line(session, line) {
-        Err(error) if error.is::<InvalidLine>() => print(format!("{error}\n").as_bytes())?,
+        Err(error) if error.is::<InvalidLine>() => print(format!("{error}\n"))?,
         Err(error) if error.is::<Unreachable>() => complain(&error.to_string()),
         Err(error) if !error.is::<OutputClosed>() => complain(&format!("Error: {error:#}")),
         outcome => return outcome,

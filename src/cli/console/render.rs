@@ -170,11 +170,8 @@ fn raw(reply: &[u8], delimiter: &[u8], text: &mut Vec<u8>) {
 fn literal(reply: &[u8]) -> Option<&[u8]> {
     match reply[0] {
         b':' | b',' | b'(' => Some(contents(reply)),
-        b'#' => Some(if contents(reply) == b"t" {
-            b"true"
-        } else {
-            b"false"
-        }),
+        b'#' if contents(reply) == b"t" => Some(b"true"),
+        b'#' => Some(b"false"),
         _ => None,
     }
 }

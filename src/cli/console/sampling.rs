@@ -10,7 +10,7 @@ use crate::console::session::SessionOptions;
 use crate::output::{complain, print, print_raw};
 use larder_base::clock::system_boot_time;
 use larder_base::text::human_memory;
-use larder_redis_client::connection::{ServerConnection, fields_of};
+use larder_redis_client::connection::{ServerConnection, fields_of, number_in};
 
 const STAT_HEADING: &str = "------- data ------ --------------------- load -------------------- - child -\n\
     keys       mem      clients blocked requests            connections          \n";
@@ -51,11 +51,7 @@ pub(super) fn stat(options: &SessionOptions, interval: Option<Duration>) -> anyh
         }
 
         let info = fields_of(&String::from_utf8_lossy(contents(&reply)));
-        let number = |field: &str| {
-            info.get(field)
-                .and_then(|value| value.parse::<u64>().ok())
-                .unwrap_or(0)
-        };
+        let number = |field: &str| number_in(&info, field).unwrap_or(0);
 
         let databases = info.iter().filter(|(field, _)| field.starts_with("db"));
         let counts = databases
@@ -83,7 +79,7 @@ pub(super) fn stat(options: &SessionOptions, interval: Option<Duration>) -> anyh
             load,
             number("total_connections_received"),
         );
-        print(text.as_bytes())?;
+        print(text)?;
         thread::sleep(interval.unwrap_or(DEFAULT_INTERVAL));
     }
     Ok(())
@@ -100,11 +96,9 @@ struct Latencies {
 
 impl Latencies {
     fn add(&mut self, ms: u64) {
-        self.min = if self.count == 0 {
-            ms
-        } else {
-            self.min.min(ms)
-        };
+        if self.count == 0 || ms < self.min {
+            self.min = ms;
+        }
         self.max = self.max.max(ms);
         self.sum += ms;
         self.count += 1;
@@ -164,7 +158,7 @@ pub(super) fn latency(
             return print_raw(latencies.text(style).as_bytes());
         }
         if has_history && elapsed > interval {
-            print(format!(" -- {:.2} seconds range\n", elapsed.as_secs_f64()).as_bytes())?;
+            print(format!(" -- {:.2} seconds range\n", elapsed.as_secs_f64()))?;
             latencies = Latencies::default();
             start = now;
         }

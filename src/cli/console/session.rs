@@ -103,10 +103,10 @@ impl Session {
         if self.connection.is_none() {
             return "not connected> ".to_owned();
         }
-        let database = Some(self.options.database).filter(|number| *number != 0);
-        let database = database
-            .map(|number| format!("[{number}]"))
-            .unwrap_or_default();
+        let database = match self.options.database {
+            0 => String::new(),
+            number => format!("[{number}]"),
+        };
         let transaction = if self.is_in_transaction { "(TX)" } else { "" };
         // After a redirect, the host is a text of the server.
         let address = escape_controls(self.options.target.endpoint.to_string().as_bytes());
@@ -148,7 +148,7 @@ impl Session {
         if self.options.prints_tables
             && let Some(table) = prefix_table::render(&reply, words)
         {
-            return print(table.as_bytes());
+            return print(table);
         }
 
         self.options.printer.reply(&reply, words)?;
@@ -241,7 +241,9 @@ impl Session {
         self.options.target = next;
         self.connection = None;
         if self.options.printer.style == Style::Typed {
-            print(format!("-> Redirected to slot [{slot}] located at {address}\n").as_bytes())?;
+            print(format!(
+                "-> Redirected to slot [{slot}] located at {address}\n"
+            ))?;
         }
         if kind == "ASK" {
             self.with_connection(|connection, _| connection.call_status(&["ASKING"]))?;

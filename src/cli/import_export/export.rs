@@ -20,7 +20,8 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
 
-use super::{ProgressTimer, Report, STANDARD_STREAM};
+use super::{ProgressTimer, Report, STANDARD_STREAM, with_step_timeout};
+use crate::args::ServerFlags;
 use crate::cluster::nodes;
 use crate::target::address_flags;
 use larder_base::clock::Clock;
@@ -55,6 +56,8 @@ pub(crate) struct ExportArgs {
     /// The server that will load the file; needed if hash fields have a TTL
     #[arg(long = "for", value_name = "SERVER")]
     reader: Option<Reader>,
+    #[command(flatten)]
+    pub server: ServerFlags,
 }
 
 impl ExportArgs {
@@ -104,13 +107,14 @@ struct Export<'a, W> {
     report: Report<'a>,
 }
 
-pub(super) fn run(
+/// Exports a server, or the cluster of this node. The error is one line for the user.
+pub(crate) fn run(
     server: &ServerTarget,
     args: &ExportArgs,
     report: Report<'_>,
 ) -> anyhow::Result<String> {
     // A gateway shows no cluster, and sends no snapshot.
-    let server = &nodes::contacted(server)?;
+    let server = &nodes::contacted(&with_step_timeout(server))?;
     if args.file == Path::new(STANDARD_STREAM) {
         report(&write_standard_output(server, args, report)?);
         return Ok(String::new());

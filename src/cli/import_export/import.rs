@@ -17,7 +17,7 @@ use anyhow::{Context, anyhow, bail};
 
 use super::source::Source;
 use super::verify::{self, Compared};
-use super::{LiveImport, ProgressTimer, Report, STANDARD_STREAM};
+use super::{ImportArgs, ProgressTimer, Report, STANDARD_STREAM};
 use crate::health::HealthInfo;
 use crate::output::Output;
 use crate::target::require_larder;
@@ -52,10 +52,7 @@ const SKIPPED_EXIT_CODE: u8 = 2;
 /// `next`.
 fn output(first_line: &str, skipped: &SkippedKeys, next: &str) -> Output {
     if skipped.total() == 0 {
-        return Output {
-            text: format!("{first_line}\n{next}"),
-            exit_code: 0,
-        };
+        return Output::success(format!("{first_line}\n{next}"));
     }
     Output {
         text: format!("{first_line}\nskipped keys: {skipped}\n{next}"),
@@ -201,27 +198,37 @@ fn check_known_slot_owners(sources: &[Source]) -> anyhow::Result<()> {
         .collect()
 }
 
-impl LiveImport {
-    pub(super) fn run(&self, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<Output> {
-        let sources = Source::discover(&self.seeds).context("cannot use the source")?;
-        check_target(server, &sources).context("cannot use the target")?;
-        warn_of_gateway(server, report)?;
+/// An import from a running server.
+pub(super) struct LiveImport<'a> {
+    pub args: &'a ImportArgs,
+    /// The only database to copy, into database 0.
+    pub only_db: Option<u64>,
+    /// The target.
+    pub server: &'a ServerTarget,
+    pub report: Report<'a>,
+}
+
+impl LiveImport<'_> {
+    /// `seeds` are a server, or nodes of a cluster.
+    pub(super) fn run(&self, seeds: &[ServerTarget]) -> anyhow::Result<Output> {
+        let sources = Source::discover(seeds).context("cannot use the source")?;
+        check_target(self.server, &sources).context("cannot use the target")?;
+        warn_of_gateway(self.server, self.report)?;
         // A missing permission must show now, not after hours of copying.
         self.pause(&sources, 0)?;
-        self.copy_and_compare(&sources, server, report)
-            .or_else(|reason| {
-                // The source stays in use.
-                for source in &sources {
-                    source.resume();
-                }
-                // A change of the cluster explains the errors that follow from it.
-                check_known_slot_owners(&sources).and(Err(reason))
-            })
+        self.copy_and_compare(&sources).or_else(|reason| {
+            // The source stays in use.
+            for source in &sources {
+                source.resume();
+            }
+            // A change of the cluster explains the errors that follow from it.
+            check_known_slot_owners(&sources).and(Err(reason))
+        })
     }
 
     /// Pauses the writes of all sources for this time, unless the user has stopped the writers.
     fn pause(&self, sources: &[Source], seconds: u64) -> anyhow::Result<()> {
-        if self.pause_seconds == 0 {
+        if self.args.pause_seconds == 0 {
             return Ok(());
         }
         for source in sources {
@@ -232,40 +239,33 @@ impl LiveImport {
 
     /// Renews the pause until the sender is dropped, so that it outlasts the cut-over.
     fn keep_paused(&self, sources: &[Source], end: &Receiver<()>) {
-        let interval = Duration::from_secs(self.pause_seconds.max(1)) / RENEWALS_PER_PAUSE;
+        let interval = Duration::from_secs(self.args.pause_seconds.max(1)) / RENEWALS_PER_PAUSE;
         while end.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
             // The next renewal is still in time.
-            let _ = self.pause(sources, self.pause_seconds);
+            let _ = self.pause(sources, self.args.pause_seconds);
         }
     }
 
-    fn copy_and_compare(
-        &self,
-        sources: &[Source],
-        server: &ServerTarget,
-        report: Report<'_>,
-    ) -> anyhow::Result<Output> {
+    fn copy_and_compare(&self, sources: &[Source]) -> anyhow::Result<Output> {
         let is_only = sources.len() == 1;
         thread::scope(|scope| {
             let threads: Vec<_> = sources
                 .iter()
-                .map(|source| scope.spawn(move || self.copy(source, server, is_only, report)))
+                .map(|source| scope.spawn(move || self.copy(source, is_only)))
                 .collect();
 
             // `_running` lives until the end of the scope, so the pause is renewed during the
             // comparison, too.
             let (_running, end) = sync_channel(0);
-            let snapshots = self
-                .wait_for_cut_over(sources, &threads, report)
-                .and_then(|()| {
-                    report("cutting over");
-                    self.pause(sources, self.pause_seconds)?;
-                    scope.spawn(move || self.keep_paused(sources, &end));
-                    sources
-                        .iter()
-                        .map(Source::end_stream)
-                        .collect::<anyhow::Result<Vec<_>>>()
-                });
+            let snapshots = self.wait_for_cut_over(sources, &threads).and_then(|()| {
+                (self.report)("cutting over");
+                self.pause(sources, self.args.pause_seconds)?;
+                scope.spawn(move || self.keep_paused(sources, &end));
+                sources
+                    .iter()
+                    .map(Source::end_stream)
+                    .collect::<anyhow::Result<Vec<_>>>()
+            });
 
             // The threads follow their streams until these end, so the join below would wait for
             // ever.
@@ -281,7 +281,7 @@ impl LiveImport {
             for ((source, snapshot), mut copier) in sources.iter().zip(snapshots?).zip(copiers) {
                 skipped.merge(copier.skipped());
                 threads.push(scope.spawn(move || {
-                    verify::compare(source, snapshot, &mut copier, self.compare_seconds)
+                    verify::compare(source, snapshot, &mut copier, self.args.compare_seconds)
                 }));
             }
             let compared = join_all(threads)?;
@@ -294,19 +294,13 @@ impl LiveImport {
 
             // The summary promises the user the whole pause for the switch of the clients, so the
             // pause begins anew.
-            self.pause(sources, self.pause_seconds)?;
+            self.pause(sources, self.args.pause_seconds)?;
             Ok(self.summary(sources, &compared, &skipped))
         })
     }
 
-    fn copy(
-        &self,
-        source: &Source,
-        server: &ServerTarget,
-        is_only: bool,
-        report: Report<'_>,
-    ) -> Copied {
-        let report = |line: &str| report(&format!("{}: {line}", source.server.endpoint));
+    fn copy(&self, source: &Source, is_only: bool) -> Copied {
+        let report = |line: &str| (self.report)(&format!("{}: {line}", source.server.endpoint));
         let options = FollowOptions {
             source: &|| Ok(source.server.clone()),
             port: None,
@@ -314,7 +308,11 @@ impl LiveImport {
             report: &report,
             warn: &report,
         };
-        let mut copier = Copier::new(NetworkTarget::open(server, true)?, self.only_db, is_only);
+        let mut copier = Copier::new(
+            NetworkTarget::open(self.server, true)?,
+            self.only_db,
+            is_only,
+        );
         match follow(&options, &mut copier, &source.progress, &Clock::system()) {
             Ok(()) => Ok(Some(copier)),
             // Another thread has the reason.
@@ -329,12 +327,11 @@ impl LiveImport {
         &self,
         sources: &[Source],
         threads: &[ScopedJoinHandle<'_, Copied>],
-        report: Report<'_>,
     ) -> anyhow::Result<()> {
         let clock = Clock::system();
         let mut enter = None;
         let mut timer = ProgressTimer::new(clock.wall_ms());
-        let mut is_wanted = self.cuts_over;
+        let mut is_wanted = self.args.cut_over;
 
         while !threads.iter().any(ScopedJoinHandle::is_finished) {
             thread::sleep(POLL);
@@ -357,7 +354,7 @@ impl LiveImport {
                 check_known_slot_owners(sources)?;
                 let (keys, commands) = totals(sources);
                 let lag = lag_bytes.map_or("unknown".to_owned(), human_memory);
-                report(&match is_streaming {
+                (self.report)(&match is_streaming {
                     true => format!(
                         "{} and {} copied; lag {lag}",
                         counted(keys, "key"),
@@ -374,7 +371,7 @@ impl LiveImport {
                     return Ok(());
                 }
                 enter.get_or_insert_with(|| {
-                    report(
+                    (self.report)(
                         "the target follows the source; press Enter to cut over, or Ctrl-C to stop",
                     );
                     first_line()
@@ -396,7 +393,7 @@ impl LiveImport {
             ),
         };
 
-        let next = match self.pause_seconds {
+        let next = match self.args.pause_seconds {
             0 => "Switch the clients to the target now.".to_owned(),
             seconds => format!(
                 "The source accepts writes again in {seconds} s: switch the clients to the target now."
@@ -418,13 +415,13 @@ impl LiveImport {
 
 /// The keys and commands that were copied.
 fn totals(sources: &[Source]) -> (u64, u64) {
-    let counts = sources.iter().map(|source| {
-        (
-            source.progress.keys.load(Ordering::Relaxed),
-            source.progress.commands.load(Ordering::Relaxed),
-        )
-    });
-    counts.fold((0, 0), |sum, own| (sum.0 + own.0, sum.1 + own.1))
+    let mut keys = 0;
+    let mut commands = 0;
+    for source in sources {
+        keys += source.progress.keys.load(Ordering::Relaxed);
+        commands += source.progress.commands.load(Ordering::Relaxed);
+    }
+    (keys, commands)
 }
 
 /// Gets a message when the standard input has a line. Its end is no line.

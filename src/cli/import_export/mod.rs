@@ -9,19 +9,18 @@
 //! - `export`: `larder export`, one file of a whole cluster
 
 pub(crate) mod estimate;
-mod export;
+pub(crate) mod export;
 mod import;
 mod origin;
 mod source;
 mod verify;
 
-use std::path::PathBuf;
-
 use anyhow::Context;
 use clap::{Args, value_parser};
 
+use crate::args::ServerFlags;
 use crate::output::Output;
-pub(crate) use export::ExportArgs;
+use import::LiveImport;
 use larder_config::Config;
 use larder_redis_client::endpoint::ServerTarget;
 use origin::{Origin, STEP_TIMEOUT};
@@ -35,27 +34,10 @@ const STANDARD_STREAM: &str = "-";
 /// Gets a line of progress.
 pub(crate) type Report<'a> = &'a (dyn Fn(&str) + Sync);
 
-/// A subcommand with its arguments.
-#[derive(Debug)]
-pub(crate) enum Transfer {
-    ImportFile(PathBuf),
-    ImportLive(LiveImport),
-    Export(ExportArgs),
-}
-
-/// The arguments of an import from a running server.
-#[derive(Debug)]
-pub(crate) struct LiveImport {
-    /// A server, or nodes of a cluster.
-    seeds: Vec<ServerTarget>,
-    /// The only database to copy, into database 0.
-    only_db: Option<u64>,
-    /// Whether to cut over without asking.
-    cuts_over: bool,
-    /// Time for which the source accepts no writes at the cut-over.
-    pause_seconds: u64,
-    /// Longest time for the comparison of the keys.
-    compare_seconds: u64,
+/// An import whose sources are valid.
+pub(crate) struct Import {
+    origin: Origin,
+    args: ImportArgs,
 }
 
 /// The arguments of `larder import`. The comments on fields are the help texts.
@@ -73,53 +55,56 @@ pub(crate) struct ImportArgs {
     #[arg(long)]
     cut_over: bool,
     /// Time for which the source accepts no writes at the cut-over; 0 if its writers are stopped
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    #[arg(long = "pause", value_name = "SECONDS", default_value_t = 60)]
     #[arg(value_parser = value_parser!(u64).range(0..=86_400))]
-    pause: u64,
+    pause_seconds: u64,
     /// Longest time for which the cut-over compares the keys of source and target
-    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    #[arg(long = "compare", value_name = "SECONDS", default_value_t = 10)]
     #[arg(value_parser = value_parser!(u64).range(0..=86_400))]
-    compare: u64,
+    compare_seconds: u64,
+    #[command(flatten)]
+    pub server: ServerFlags,
 }
 
-impl Transfer {
+impl Import {
     /// The import that the arguments describe. The `tls-` parameters of `config` apply to a source
     /// with TLS.
     ///
     /// # Errors
     /// A source is invalid.
-    pub(crate) fn import(args: &ImportArgs, config: &Config) -> anyhow::Result<Self> {
-        let (seeds, only_db) =
-            match Origin::parse(&args.sources, args.source_cacert.as_ref(), config)
-                .context("import")?
-            {
-                Origin::File(path) => return Ok(Self::ImportFile(path)),
-                Origin::Servers { seeds, only_db } => (seeds, only_db),
-            };
-        Ok(Self::ImportLive(LiveImport {
-            seeds,
-            only_db,
-            cuts_over: args.cut_over,
-            pause_seconds: args.pause,
-            compare_seconds: args.compare,
-        }))
+    pub(crate) fn new(args: ImportArgs, config: &Config) -> anyhow::Result<Self> {
+        let origin =
+            Origin::parse(&args.sources, args.source_cacert.as_ref(), config).context("import")?;
+        Ok(Self { origin, args })
     }
 
-    /// Runs the subcommand on a server, or on the cluster of this node. An import that has skipped
-    /// keys has the exit code 2.
+    /// Imports into a server, or into the cluster of this node. An import that has skipped keys has
+    /// the exit code 2.
     ///
     /// # Errors
     /// One line for the user.
     pub(crate) fn run(&self, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<Output> {
-        let server = &ServerTarget {
-            timeout: STEP_TIMEOUT,
-            ..server.clone()
-        };
-        match self {
-            Self::ImportFile(path) => import::from_file(path, server, report),
-            Self::ImportLive(import) => import.run(server, report),
-            Self::Export(args) => export::run(server, args, report).map(Output::success),
+        let server = &with_step_timeout(server);
+        match &self.origin {
+            Origin::File(path) => import::from_file(path, server, report),
+            Origin::Servers { seeds, only_db } => {
+                let import = LiveImport {
+                    args: &self.args,
+                    only_db: *only_db,
+                    server,
+                    report,
+                };
+                import.run(seeds)
+            }
         }
+    }
+}
+
+/// The server with the timeout for steps that move keys.
+fn with_step_timeout(server: &ServerTarget) -> ServerTarget {
+    ServerTarget {
+        timeout: STEP_TIMEOUT,
+        ..server.clone()
     }
 }
 

@@ -12,7 +12,7 @@ use redis_protocol::resp2::types::OwnedFrame;
 
 use larder_hub::mailboxes::persistence::{ImportPhase, ImportProgress};
 use larder_persistence::redis::follow::source::ReplicationLink;
-use larder_redis_client::connection::ServerConnection;
+use larder_redis_client::connection::{ServerConnection, number_in};
 use larder_redis_client::endpoint::ServerTarget;
 use larder_redis_client::topology::{Topology, hello_field};
 
@@ -156,10 +156,7 @@ impl Source {
                 self.server.endpoint
             );
         }
-        fields
-            .get("master_repl_offset")
-            .and_then(|offset| offset.parse().ok())
-            .context("the source has no replication offset")
+        number_in(&fields, "master_repl_offset").context("the source has no replication offset")
     }
 
     /// Bytes of changes that the target lacks; `None` if the source does not tell.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use crate::args::ServerFlags;
 use crate::output::{complain, print};
 use crate::watch::ask;
 use larder_base::text::time_of_day;
@@ -19,7 +20,7 @@ const POLL_PERIOD: Duration = Duration::from_secs(1);
 const PRINTED_IDS_MAX: usize = 4096;
 
 /// The flags of `larder events`.
-#[derive(Clone, Copy, Debug, Args)]
+#[derive(Debug, Args)]
 pub(crate) struct EventsArgs {
     /// Keep running, and print each new event
     #[arg(short, long)]
@@ -27,6 +28,8 @@ pub(crate) struct EventsArgs {
     /// Print one JSON object for each event
     #[arg(long)]
     pub json: bool,
+    #[command(flatten)]
+    pub server: ServerFlags,
 }
 
 /// Prints events until the last one, or with `--follow` until the reader of the output has gone.
@@ -34,7 +37,7 @@ pub(crate) struct EventsArgs {
 ///
 /// # Errors
 /// The first request fails, or the output cannot be written. The text is one line for the user.
-pub(crate) fn run(target: &ServerTarget, args: EventsArgs) -> anyhow::Result<()> {
+pub(crate) fn run(target: &ServerTarget, args: &EventsArgs) -> anyhow::Result<()> {
     let mut connection = None;
     let mut events = ask(target, &mut connection)?.events;
     let mut printed = PrintedEvents::default();
@@ -47,23 +50,19 @@ pub(crate) fn run(target: &ServerTarget, args: EventsArgs) -> anyhow::Result<()>
                 line(&event)
             };
         }
-        print(text.as_bytes())?;
+        print(text)?;
         if !args.follow {
             return Ok(());
         }
         thread::sleep(POLL_PERIOD);
         let had_answered = connection.is_some();
-        events = ask(target, &mut connection)
-            .map(|overview| overview.events)
-            .unwrap_or_else(|why| {
-                if had_answered {
-                    complain(&format!("{why:#}; trying again each second"));
-                }
-                Vec::new()
-            });
-        if !had_answered && connection.is_some() {
-            complain("the server answers again");
+        let answer = ask(target, &mut connection);
+        match &answer {
+            Err(why) if had_answered => complain(&format!("{why:#}; trying again each second")),
+            Ok(_) if !had_answered => complain("the server answers again"),
+            _ => {}
         }
+        events = answer.map(|overview| overview.events).unwrap_or_default();
     }
 }
 

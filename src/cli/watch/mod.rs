@@ -28,9 +28,8 @@ fn ask(target: &ServerTarget, kept: &mut Option<ServerConnection>) -> anyhow::Re
         None => ServerConnection::open(target)?,
     };
     let reply = connection.call_text(&["OVERVIEW"]);
-    if reply
-        .as_ref()
-        .is_err_and(|error| error.to_string().starts_with("ERR unknown command"))
+    if let Err(error) = &reply
+        && error.to_string().starts_with("ERR unknown command")
     {
         require_larder(target)?;
     }

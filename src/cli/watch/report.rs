@@ -80,16 +80,10 @@ fn waits(overview: &Overview) -> impl Iterator<Item = String> {
 
 /// The result of a check, with the next step.
 fn finding(check: &Check) -> String {
-    let Check {
-        subject,
-        finding,
-        next_step,
-        ..
-    } = check;
-    if next_step.is_empty() {
-        format!("{subject}: {finding}")
-    } else {
-        format!("{subject}: {finding}; {next_step}")
+    let text = format!("{}: {}", check.subject, check.finding);
+    match check.next_step.as_str() {
+        "" => text,
+        next_step => format!("{text}; {next_step}"),
     }
 }
 
@@ -107,21 +101,21 @@ pub(crate) fn migrations(overview: &Overview) -> Vec<String> {
             name_of(overview, target)
         )
     };
-    let slots = pairs.into_iter().map(|((owner, target), slots)| {
-        format!("{} {}", counted(slots, "slot"), route(owner, target))
-    });
-    let databases = overview
-        .databases
-        .iter()
-        .filter(|database| database.target.is_some());
-    let databases = databases.map(|database| {
-        format!(
-            "database {} {}",
-            database.db,
-            route(database.owner, database.target)
-        )
-    });
-    slots.chain(databases).collect()
+    let mut texts = Vec::new();
+    for ((owner, target), slots) in pairs {
+        texts.push(format!(
+            "{} {}",
+            counted(slots, "slot"),
+            route(owner, target)
+        ));
+    }
+    for database in &overview.databases {
+        if database.target.is_some() {
+            let route = route(database.owner, database.target);
+            texts.push(format!("database {} {route}", database.db));
+        }
+    }
+    texts
 }
 
 /// The name of the node at a position of [`Overview::nodes`].

@@ -35,16 +35,8 @@ impl Story {
 
     /// The lines for all that has changed since the last overview.
     pub(crate) fn news(&mut self, overview: Overview) -> String {
-        let healed = if self.is_healing {
-            healed(&overview)
-        } else {
-            None
-        };
-        let gain = if self.has_told_gain {
-            None
-        } else {
-            gain(&overview)
-        };
+        let healed = healed(&overview).filter(|_| self.is_healing);
+        let gain = gain(&overview).filter(|_| !self.has_told_gain);
 
         let Overview {
             at_ms,

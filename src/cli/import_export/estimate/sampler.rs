@@ -17,7 +17,7 @@ use larder_base::clock::Clock;
 use larder_base::slot::{Slot, slot_of};
 use larder_base::text::{count, counted, size};
 use larder_persistence::redis::follow::keys::{FetchedValue, VALUE_COMMANDS, strings_of};
-use larder_redis_client::connection::{ServerConnection, text_of};
+use larder_redis_client::connection::{ServerConnection, number_in, text_of};
 use larder_redis_client::endpoint::ServerTarget;
 use larder_redis_client::topology::Topology;
 use larder_store::compression::STRING_BYTES_MAX;
@@ -193,10 +193,7 @@ impl Sampler {
 
         let memory = connection.call_fields(&["INFO", "memory"])?;
         self.connections.push(connection);
-        Ok(memory
-            .get("used_memory_dataset")
-            .and_then(|bytes| bytes.parse().ok())
-            .unwrap_or(0))
+        Ok(number_in(&memory, "used_memory_dataset").unwrap_or(0))
     }
 
     fn run(&mut self, seconds: u64, report: Report<'_>) -> anyhow::Result<()> {
