@@ -2,17 +2,18 @@
 //! script.
 
 use std::borrow::Cow;
-use std::fmt;
 
 use mlua::{Error, Lua};
 
 /// An error raised by a function that this server provides to scripts. Scripts that catch it see
 /// the string or table that Redis would raise.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RaisedError {
     /// Caught as a string.
+    #[error("{}", String::from_utf8_lossy(.0))]
     Text(Vec<u8>),
     /// Caught as a table whose field `err` holds the line of an error reply.
+    #[error("{}", String::from_utf8_lossy(.line))]
     Reply {
         /// The line, starting with its error code.
         line: Vec<u8>,
@@ -20,21 +21,9 @@ pub(crate) enum RaisedError {
         from_command: bool,
     },
     /// Ends the script; scripts cannot catch it. The bridge keeps the reason.
+    #[error("the script was stopped")]
     Stop,
 }
-
-impl fmt::Display for RaisedError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Text(text) | Self::Reply { line: text, .. } => {
-                formatter.write_str(&String::from_utf8_lossy(text))
-            }
-            Self::Stop => formatter.write_str("the script was stopped"),
-        }
-    }
-}
-
-impl std::error::Error for RaisedError {}
 
 impl From<RaisedError> for Error {
     fn from(raised: RaisedError) -> Self {

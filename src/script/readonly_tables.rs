@@ -69,34 +69,27 @@ impl ReadonlyTables {
         self.backing.raw_get(table)
     }
 
-    /// Replacements for `rawset`, `rawget`, `setmetatable` and `pairs`, which bypass metatables.
+    /// Adds replacements for `rawset`, `rawget`, `setmetatable` and `pairs`, which bypass
+    /// metatables.
     ///
     /// # Errors
     /// Out of memory.
-    pub(crate) fn functions(
+    pub(crate) fn add_functions(
         &self,
         lua: &Lua,
         next: &Function,
-    ) -> Result<Vec<(&'static str, Function)>, Error> {
+        globals: &Table,
+    ) -> Result<(), Error> {
         let readonly = self.clone();
         let raw_set = callback::create(lua, move |lua, args: Variadic<Value>| {
             let table = table_argument(lua, &args, "rawset")?;
-            for position in 2..=3 {
-                if args.len() < position {
-                    return Err(RaisedError::bad_argument(
-                        lua,
-                        position,
-                        "rawset",
-                        "value expected",
-                    ));
-                }
-            }
+            let key = any_argument(lua, &args, 1, "rawset")?;
+            let value = any_argument(lua, &args, 2, "rawset")?;
 
             if readonly.backing_table(&table)?.is_some() {
                 return Err(RaisedError::text(READ_ONLY));
             }
 
-            let key = args.get(1).cloned().unwrap_or(Value::Nil);
             match key {
                 Value::Nil => return Err(RaisedError::text("table index is nil")),
                 Value::Number(number) if number.is_nan() => {
@@ -104,21 +97,14 @@ impl ReadonlyTables {
                 }
                 _ => {}
             }
-            table.raw_set(key, args.get(2).cloned().unwrap_or(Value::Nil))?;
+            table.raw_set(key, value)?;
             Ok(table)
         })?;
 
         let readonly = self.clone();
         let raw_get = callback::create(lua, move |lua, args: Variadic<Value>| {
             let table = table_argument(lua, &args, "rawget")?;
-            let Some(key) = args.get(1) else {
-                return Err(RaisedError::bad_argument(
-                    lua,
-                    2,
-                    "rawget",
-                    "value expected",
-                ));
-            };
+            let key = any_argument(lua, &args, 1, "rawget")?;
             let table = readonly.backing_table(&table)?.unwrap_or(table);
             table.raw_get::<Value>(key)
         })?;
@@ -170,12 +156,10 @@ impl ReadonlyTables {
             Ok((walk, table, Value::Nil))
         })?;
 
-        Ok(vec![
-            ("rawset", raw_set),
-            ("rawget", raw_get),
-            ("setmetatable", set_metatable),
-            ("pairs", pairs),
-        ])
+        globals.raw_set("rawset", raw_set)?;
+        globals.raw_set("rawget", raw_get)?;
+        globals.raw_set("setmetatable", set_metatable)?;
+        globals.raw_set("pairs", pairs)
     }
 }
 
@@ -183,16 +167,33 @@ impl ReadonlyTables {
 fn table_argument(lua: &Lua, args: &[Value], function: &str) -> Result<Table, Error> {
     match args.first() {
         Some(Value::Table(table)) => Ok(table.clone()),
-        other => {
-            let got = other.map_or("no value", type_name);
-            Err(RaisedError::bad_argument(
-                lua,
-                1,
-                function,
-                &format!("table expected, got {got}"),
-            ))
-        }
+        _ => Err(bad_type(lua, args, 0, function, "table")),
     }
+}
+
+/// The argument of `function` at `index`, which may have any type but must not be missing.
+fn any_argument<'a>(
+    lua: &Lua,
+    args: &'a [Value],
+    index: usize,
+    function: &str,
+) -> Result<&'a Value, Error> {
+    args.get(index)
+        .ok_or_else(|| RaisedError::bad_argument(lua, index + 1, function, "value expected"))
+}
+
+/// The error for an argument of `function` at `index` that is missing, or not of the type
+/// `expected`.
+pub(crate) fn bad_type(
+    lua: &Lua,
+    args: &[Value],
+    index: usize,
+    function: &str,
+    expected: &str,
+) -> Error {
+    let got = args.get(index).map_or("no value", type_name);
+    let why = format!("{expected} expected, got {got}");
+    RaisedError::bad_argument(lua, index + 1, function, &why)
 }
 
 /// A value's type as Lua names it.

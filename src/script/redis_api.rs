@@ -161,12 +161,9 @@ fn add_settings(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
 
     let own = Rc::clone(bridge);
     let log = callback::create(lua, move |lua, args: Variadic<Value>| {
-        let [level, words @ ..] = &args[..] else {
+        let [level, _, ..] = &args[..] else {
             return Err(RaisedError::err(LOG_ARGUMENTS));
         };
-        if words.is_empty() {
-            return Err(RaisedError::err(LOG_ARGUMENTS));
-        }
 
         let Some(level) = lua.coerce_number(level.clone())? else {
             return Err(RaisedError::err(
@@ -181,7 +178,7 @@ fn add_settings(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
             _ => return Err(RaisedError::err("Invalid log level.")),
         };
 
-        let line = log_line(lua, words)?;
+        let line = log_line(lua, &args[1..])?;
         if own.is_open() {
             own.log(level, &line)
         } else {

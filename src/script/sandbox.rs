@@ -13,7 +13,7 @@ use mlua::{Error, Function, Lua, LuaString, Table, Value, Variadic};
 use crate::callback::{self, Collector};
 use crate::failure::{RaisedError, SANDBOX_SOURCE};
 use crate::host_bridge::HostBridge;
-use crate::readonly_tables::{self, ReadonlyTables, type_name};
+use crate::readonly_tables::{self, ReadonlyTables, bad_type};
 use crate::stdlib::drand48::Drand48;
 use crate::stdlib::{standard, string};
 use crate::timed_compile;
@@ -67,25 +67,17 @@ pub(crate) struct Sandbox {
     pub run: Function,
 }
 
-/// The engine's contributions to the sandbox.
-pub(crate) struct SandboxParts<'a> {
-    pub bridge: &'a Rc<HostBridge>,
-    /// The table `redis`, not yet read-only.
-    pub api: &'a Table,
-    /// Further libraries by name.
-    pub libraries: Vec<(&'static str, Table)>,
-}
-
-/// Builds the sandbox. Code that is loaded afterwards sees its globals.
+/// Builds the sandbox. Code that is loaded afterwards sees its globals. `api` is the table `redis`,
+/// not yet read-only, and `libraries` are further ones by name.
 ///
 /// # Errors
 /// Out of memory.
-pub(crate) fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error> {
-    let SandboxParts {
-        bridge,
-        api,
-        libraries,
-    } = parts;
+pub(crate) fn build(
+    lua: &Lua,
+    bridge: &Rc<HostBridge>,
+    api: &Table,
+    libraries: Vec<(&str, Table)>,
+) -> Result<Sandbox, Error> {
     let raw = lua.globals();
     timed_compile::prepare(lua, &raw)?;
     let readonly = ReadonlyTables::new(lua)?;
@@ -93,12 +85,8 @@ pub(crate) fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error
     let globals = lua.create_table()?;
     copy_members(&raw, &globals, GLOBALS)?;
     let next: Function = raw.get("next")?;
-    for (name, function) in readonly.functions(lua, &next)? {
-        globals.raw_set(name, function)?;
-    }
-    for (name, function) in basics(lua, bridge)? {
-        globals.raw_set(name, function)?;
-    }
+    readonly.add_functions(lua, &next, &globals)?;
+    add_basics(lua, bridge, &globals)?;
 
     let missing = missing(lua)?;
     let shown = lua.create_table()?;
@@ -113,9 +101,7 @@ pub(crate) fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error
     let tables = library(lua, &raw, "table", TABLE)?;
     let coroutines = library(lua, &raw, "coroutine", COROUTINE)?;
     let math = library(lua, &raw, "math", MATH)?;
-    for (name, function) in random(lua, bridge)? {
-        math.raw_set(name, function)?;
-    }
+    add_random(lua, bridge, &math)?;
     standard::add(lua, &math, &strings)?;
 
     globals.raw_set("loadstring", loadstring(lua, &front, bridge)?)?;
@@ -256,25 +242,14 @@ fn fail(lua: &Lua) -> Result<Function, Error> {
     })
 }
 
-/// Replacements for `collectgarbage` and `gcinfo`.
-fn basics(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Function)>, Error> {
+/// Adds replacements for `collectgarbage` and `gcinfo`.
+fn add_basics(lua: &Lua, bridge: &Rc<HostBridge>, globals: &Table) -> Result<(), Error> {
     let bridge = Rc::clone(bridge);
     // One script's settings of the garbage collector must not affect the next script.
     let collect = callback::create(lua, move |lua, args: Variadic<Value>| {
         let option = match args.first() {
             None | Some(Value::Nil) => "collect".to_owned(),
-            Some(value) => match lua.coerce_string(value.clone())? {
-                Some(text) => text.to_string_lossy(),
-                None => {
-                    let message = format!("string expected, got {}", type_name(value));
-                    return Err(RaisedError::bad_argument(
-                        lua,
-                        1,
-                        "collectgarbage",
-                        &message,
-                    ));
-                }
-            },
+            Some(_) => string(lua, &args, 0, "collectgarbage")?.to_string_lossy(),
         };
 
         match option.as_str() {
@@ -297,7 +272,8 @@ fn basics(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Funct
     })?;
 
     let info = callback::create(lua, |lua, ()| Ok((lua.used_memory() / 1024) as f64))?;
-    Ok(vec![("collectgarbage", collect), ("gcinfo", info)])
+    globals.raw_set("collectgarbage", collect)?;
+    globals.raw_set("gcinfo", info)
 }
 
 /// The integer argument at `index`, limited to 32 bits.
@@ -311,35 +287,17 @@ pub(crate) fn integer(
     function: &str,
     default: Option<i64>,
 ) -> Result<i64, Error> {
-    let value = match args.get(index) {
+    let number = match args.get(index) {
         None | Some(Value::Nil) if default.is_some() => return Ok(default.unwrap_or_default()),
-        None => {
-            return Err(RaisedError::bad_argument(
-                lua,
-                index + 1,
-                function,
-                "number expected, got no value",
-            ));
-        }
-        Some(value) => value,
+        None => None,
+        Some(value) => lua.coerce_number(value.clone())?,
     };
-
-    match lua.coerce_number(value.clone())? {
-        Some(number) => Ok((number as i64).clamp(i64::from(i32::MIN), i64::from(i32::MAX))),
-        None => {
-            let message = format!("number expected, got {}", type_name(value));
-            Err(RaisedError::bad_argument(
-                lua,
-                index + 1,
-                function,
-                &message,
-            ))
-        }
-    }
+    let number = number.ok_or_else(|| bad_type(lua, args, index, function, "number"))?;
+    Ok((number as i64).clamp(i64::from(i32::MIN), i64::from(i32::MAX)))
 }
 
-/// `math.random` and `math.randomseed`, with Redis's generator.
-fn random(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Function)>, Error> {
+/// Adds `math.random` and `math.randomseed`, with Redis's generator.
+fn add_random(lua: &Lua, bridge: &Rc<HostBridge>, math: &Table) -> Result<(), Error> {
     let own = Rc::clone(bridge);
     let next = callback::create(lua, move |lua, args: Variadic<Value>| {
         let fraction = own.next_random()?;
@@ -370,7 +328,8 @@ fn random(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Funct
         own.random.set(Some(Drand48::new(seed as u32)));
         Ok(())
     })?;
-    Ok(vec![("random", next), ("randomseed", seed)])
+    math.raw_set("random", next)?;
+    math.raw_set("randomseed", seed)
 }
 
 /// `loadstring` for source code only: bytecode could corrupt the interpreter.
@@ -417,22 +376,16 @@ pub(crate) fn compile(
 ) -> Result<Function, Error> {
     // C ends the name at the first NUL.
     let name = name.split('\0').next().unwrap_or_default();
-    if timed_compile::is_needed(source) {
-        return without_collector(lua, || {
-            timed_compile::compile(lua, environment, source, name)
-        });
-    }
-    let chunk = lua
-        .load(source)
-        .set_name(name)
-        .set_mode(ChunkMode::Text)
-        .set_environment(environment.clone());
-    without_collector(lua, || chunk.into_function())
-}
-
-fn without_collector<T>(lua: &Lua, compile: impl FnOnce() -> T) -> T {
     lua.gc_stop();
-    let function = compile();
+    let function = if timed_compile::is_needed(source) {
+        timed_compile::compile(lua, environment, source, name)
+    } else {
+        lua.load(source)
+            .set_name(name)
+            .set_mode(ChunkMode::Text)
+            .set_environment(environment.clone())
+            .into_function()
+    };
     Collector::of(lua).run(lua, Lua::gc_restart);
     function
 }
@@ -447,18 +400,11 @@ pub(crate) fn string(
     index: usize,
     function: &str,
 ) -> Result<LuaString, Error> {
-    let Some(value) = args.get(index) else {
-        return Err(RaisedError::bad_argument(
-            lua,
-            index + 1,
-            function,
-            "string expected, got no value",
-        ));
+    let text = match args.get(index) {
+        None => None,
+        Some(value) => lua.coerce_string(value.clone())?,
     };
-    lua.coerce_string(value.clone())?.ok_or_else(|| {
-        let message = format!("string expected, got {}", type_name(value));
-        RaisedError::bad_argument(lua, index + 1, function, &message)
-    })
+    text.ok_or_else(|| bad_type(lua, args, index, function, "string"))
 }
 
 /// CPU time of the process, in seconds.

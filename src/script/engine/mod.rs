@@ -24,7 +24,7 @@ use crate::host::{Host, ScriptAbort};
 use crate::host_bridge::HostBridge;
 use crate::readonly_tables;
 use crate::redis_api;
-use crate::sandbox::{self, Sandbox, SandboxParts};
+use crate::sandbox::{self, Sandbox};
 use crate::stdlib;
 use larder_resp::args::Args;
 use larder_resp::reply::{Proto, Reply};
@@ -184,12 +184,7 @@ impl Engine {
         ];
         let cjson_settings = stdlib::cjson::default_settings(&lua);
 
-        let parts = SandboxParts {
-            bridge: &bridge,
-            api: &api,
-            libraries,
-        };
-        let sandbox = sandbox::build(&lua, parts)?;
+        let sandbox = sandbox::build(&lua, &bridge, &api, libraries)?;
         let scripts = CodeTable::new(&lua)?;
 
         // The limit is added to the memory of the empty interpreter. That is measured after a

@@ -4,7 +4,7 @@ use super::{InterruptCheck, OUTPUT_MAX_BYTES, OutputMax};
 use crate::callback;
 use crate::convert::number_format::to_i64;
 use crate::readonly_tables::type_name;
-use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Value};
+use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
 use std::rc::Rc;
 
 /// The arguments of one call from a script.
@@ -33,6 +33,28 @@ impl CallError {
             Self::Text(text) => args.fail(&text),
             Self::Lua(error) => error,
         }
+    }
+}
+
+/// As [`Table::for_each`], for a `visit` that fails with a [`CallError`].
+///
+/// # Errors
+/// The first one of `visit`, or memory is short.
+pub(super) fn for_each_pair(
+    table: &Table,
+    mut visit: impl FnMut(&Value, &Value) -> std::result::Result<(), CallError>,
+) -> std::result::Result<(), CallError> {
+    let mut problem = None;
+    let walked = table.for_each(|key: Value, value: Value| {
+        visit(&key, &value).map_err(|error| {
+            problem = Some(error);
+            // Ends the walk; `problem` has the error.
+            Error::StackError
+        })
+    });
+    match problem {
+        Some(error) => Err(error),
+        None => Ok(walked?),
     }
 }
 

@@ -273,15 +273,13 @@ impl<'a> Matcher<'a> {
     }
 
     fn end_capture(&mut self, at: usize, item: usize) -> MatchResult {
-        let open = self.captures[..self.level]
-            .iter()
-            .rposition(|one| matches!(one, Capture::Open(_)));
-        let Some(index) = open else {
-            return Err(MatchError::Malformed("invalid pattern capture"));
-        };
-        let Capture::Open(start) = self.captures[index] else {
-            return Ok(None);
-        };
+        let open = (0..self.level)
+            .rev()
+            .find_map(|index| match self.captures[index] {
+                Capture::Open(start) => Some((index, start)),
+                _ => None,
+            });
+        let (index, start) = open.ok_or(MatchError::Malformed("invalid pattern capture"))?;
         self.captures[index] = Capture::Text(start, at);
         let found = self.run(at, item)?;
         if found.is_none() {

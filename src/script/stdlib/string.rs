@@ -24,18 +24,12 @@ pub(crate) fn add(
     hidden: &Table,
 ) -> Result<(), Error> {
     strings.raw_set("rep", with_bridge(lua, bridge, repeat)?)?;
-    strings.raw_set(
-        "find",
-        with_bridge(lua, bridge, |lua, bridge, args| {
-            search(lua, bridge, args, true)
-        })?,
-    )?;
-    strings.raw_set(
-        "match",
-        with_bridge(lua, bridge, |lua, bridge, args| {
-            search(lua, bridge, args, false)
-        })?,
-    )?;
+    for (name, find) in [("find", true), ("match", false)] {
+        let function = with_bridge(lua, bridge, move |lua, bridge, args| {
+            search(lua, bridge, args, find)
+        })?;
+        strings.raw_set(name, function)?;
+    }
 
     hidden.raw_set("gsub_text", with_bridge(lua, bridge, substitute_text)?)?;
     hidden.raw_set("next_match", with_bridge(lua, bridge, next_match)?)?;

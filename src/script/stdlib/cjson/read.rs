@@ -5,11 +5,11 @@
 //! reads, if invalid numbers are allowed, and strings that are not UTF-8. A NUL ends the text.
 
 use super::super::number;
-use std::fmt;
 
 /// An error in the text. Positions are in bytes, as in lua-cjson.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum JsonError {
+    #[error("Expected {expected} but found {found} at character {at}")]
     Unexpected {
         expected: &'static str,
         found: &'static str,
@@ -17,37 +17,15 @@ pub(crate) enum JsonError {
         at: usize,
     },
     /// Containers nest deeper than allowed.
+    #[error("Found too many nested data structures ({depth}) at character {at}")]
     TooDeep {
         depth: usize,
         /// Number of bytes read.
         at: usize,
     },
     /// One of the first two bytes is NUL, as in UTF-16 and UTF-32.
+    #[error("JSON parser does not support UTF-16 or UTF-32")]
     WideEncoding,
-}
-
-impl fmt::Display for JsonError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unexpected {
-                expected,
-                found,
-                at,
-            } => {
-                write!(
-                    out,
-                    "Expected {expected} but found {found} at character {at}"
-                )
-            }
-            Self::TooDeep { depth, at } => {
-                write!(
-                    out,
-                    "Found too many nested data structures ({depth}) at character {at}"
-                )
-            }
-            Self::WideEncoding => out.write_str("JSON parser does not support UTF-16 or UTF-32"),
-        }
-    }
 }
 
 /// The next element of a text.

@@ -4,12 +4,12 @@
 //! A table without nested tables is written in one `for_each`. Other tables are walked step by
 //! step, because a nested `for_each` would use the native stack.
 
-use super::super::args::{CallArgs, CallError, StepCounter};
+use super::super::args::{CallArgs, CallError, StepCounter, for_each_pair};
 use super::super::{DEPTH_MAX, TOO_LONG};
 use super::{CjsonSettings, InvalidNumbers};
 use crate::convert::number_format::format_g;
 use crate::readonly_tables::type_name;
-use mlua::{Error, Function, Table, Value};
+use mlua::{Function, Table, Value};
 
 /// A table that is being written.
 enum TableFrame {
@@ -214,23 +214,13 @@ impl<'a> JsonWriter<'a> {
         }
 
         let mut is_first = true;
-        let mut problem = None;
-        let walked = table.for_each(|key: Value, value: Value| {
+        for_each_pair(table, |key, value| {
             if !std::mem::take(&mut is_first) {
                 self.out.push(b',');
             }
-            self.key(&key)
-                .and_then(|()| self.value(&value))
-                .map_err(|error| {
-                    problem = Some(error);
-                    // Ends the walk; `problem` has the error.
-                    Error::StackError
-                })
-        });
-        match problem {
-            Some(error) => return Err(error),
-            None => walked?,
-        }
+            self.key(key)?;
+            self.value(value)
+        })?;
 
         self.out.push(b'}');
         Ok(())

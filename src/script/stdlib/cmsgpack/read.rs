@@ -2,24 +2,15 @@
 //! allocates nothing. The caller tracks the nesting of arrays and maps. The announced length of a
 //! container may exceed the input.
 
-use std::fmt;
-
 /// An error in the input.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum MsgpackError {
     /// The input ends within an item.
+    #[error("Missing bytes in input.")]
     UnexpectedEnd,
     /// The input has a byte that starts no item, or an extension type.
+    #[error("Bad data format in input.")]
     UnknownType,
-}
-
-impl fmt::Display for MsgpackError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            Self::UnexpectedEnd => "Missing bytes in input.",
-            Self::UnknownType => "Bad data format in input.",
-        })
-    }
 }
 
 /// One item. The items of a container follow it.
@@ -59,15 +50,7 @@ impl<'a> MsgpackReader<'a> {
     /// # Errors
     /// See [`MsgpackError`]. Do not continue after an error.
     pub(crate) fn next_item(&mut self) -> Result<MsgpackItem<'a>, MsgpackError> {
-        let first = self
-            .rest
-            .first()
-            .copied()
-            .ok_or(MsgpackError::UnexpectedEnd)?;
-        if first == 0xc1 {
-            return Err(MsgpackError::UnknownType);
-        }
-        self.take(1)?;
+        let [first] = self.array()?;
 
         Ok(match first {
             0x00..=0x7f | 0xe0..=0xff => MsgpackItem::Integer(i64::from(first.cast_signed())),

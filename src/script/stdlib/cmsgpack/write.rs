@@ -6,9 +6,9 @@
 //! Results of `rmp` are dropped, because writing to a vector cannot fail.
 
 use super::super::TOO_LONG;
-use super::super::args::{CallArgs, CallError, StepCounter};
+use super::super::args::{CallArgs, CallError, StepCounter, for_each_pair};
 use crate::convert::number_format::to_i64;
-use mlua::{Error, Table, Value};
+use mlua::{Table, Value};
 use rmp::encode;
 
 const NESTING_MAX: usize = 16;
@@ -74,21 +74,10 @@ impl<'a> MsgpackWriter<'a> {
             return Ok(());
         }
         encode::write_map_len(&mut self.out, count).ok();
-        let mut problem = None;
-        let walked = table.for_each(|key: Value, value: Value| {
-            let written = self
-                .value(&key, level + 1)
-                .and_then(|()| self.value(&value, level + 1));
-            written.map_err(|why| {
-                problem = Some(why);
-                // Ends the walk; `problem` has the error.
-                Error::StackError
-            })
-        });
-        match problem {
-            Some(why) => Err(why),
-            None => Ok(walked?),
-        }
+        for_each_pair(table, |key, value| {
+            self.value(key, level + 1)?;
+            self.value(value, level + 1)
+        })
     }
 }
 

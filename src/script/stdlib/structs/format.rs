@@ -3,39 +3,25 @@
 //! Sizes and alignments follow the C library, even where they are unusual. Integers may have 32
 //! bytes, of which 8 count. Sizes that are not powers of two are aligned as the C code does it.
 
-use std::fmt;
-
 const INTEGER_BYTES_MAX: usize = 32;
 /// The alignment that `!` sets without a number.
 const ALIGNMENT_DEFAULT: usize = 8;
 
 /// An error in a format string.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FormatError {
     /// A number is too large.
+    #[error("integral size overflow")]
     Overflow,
     /// The integer size is too large.
+    #[error("integral size {0} is larger than limit of {INTEGER_BYTES_MAX}")]
     Size(usize),
     /// The alignment is not a power of two.
+    #[error("alignment {0} is not a power of 2")]
     Alignment(usize),
     /// The letter has no meaning.
+    #[error("invalid format option '{}'", char::from(*.0))]
     Option(u8),
-}
-
-impl fmt::Display for FormatError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Overflow => out.write_str("integral size overflow"),
-            Self::Size(size) => {
-                write!(
-                    out,
-                    "integral size {size} is larger than limit of {INTEGER_BYTES_MAX}"
-                )
-            }
-            Self::Alignment(size) => write!(out, "alignment {size} is not a power of 2"),
-            Self::Option(letter) => write!(out, "invalid format option '{}'", char::from(*letter)),
-        }
-    }
 }
 
 /// The type of an item.
@@ -80,10 +66,7 @@ pub(crate) struct Format<'a> {
 impl<'a> Format<'a> {
     /// Parses `text` up to its first NUL.
     pub(crate) fn new(text: &'a [u8]) -> Self {
-        let end = text
-            .iter()
-            .position(|byte| *byte == 0)
-            .unwrap_or(text.len());
+        let end = memchr::memchr(0, text).unwrap_or(text.len());
         Self {
             rest: &text[..end],
             is_big_endian: false,
@@ -203,41 +186,32 @@ impl<'a> Format<'a> {
 
     /// Appends a float of 4 bytes.
     pub(crate) fn write_single(&self, number: f64, out: &mut Vec<u8>) {
-        let single = number as f32;
-        out.extend_from_slice(&if self.is_big_endian {
-            single.to_be_bytes()
-        } else {
-            single.to_le_bytes()
-        });
+        out.extend_from_slice(&self.reordered((number as f32).to_le_bytes()));
     }
 
     /// Decodes a float; `None` unless `bytes` has 4 bytes.
     pub(crate) fn read_single(&self, bytes: &[u8]) -> Option<f64> {
-        let bytes = bytes.try_into().ok()?;
-        Some(f64::from(if self.is_big_endian {
-            f32::from_be_bytes(bytes)
-        } else {
-            f32::from_le_bytes(bytes)
-        }))
+        let bytes = self.reordered(bytes.try_into().ok()?);
+        Some(f64::from(f32::from_le_bytes(bytes)))
     }
 
     /// Appends a float of 8 bytes.
     pub(crate) fn write_double(&self, number: f64, out: &mut Vec<u8>) {
-        out.extend_from_slice(&if self.is_big_endian {
-            number.to_be_bytes()
-        } else {
-            number.to_le_bytes()
-        });
+        out.extend_from_slice(&self.reordered(number.to_le_bytes()));
     }
 
     /// Decodes a float; `None` unless `bytes` has 8 bytes.
     pub(crate) fn read_double(&self, bytes: &[u8]) -> Option<f64> {
-        let bytes = bytes.try_into().ok()?;
-        Some(if self.is_big_endian {
-            f64::from_be_bytes(bytes)
-        } else {
-            f64::from_le_bytes(bytes)
-        })
+        let bytes = self.reordered(bytes.try_into().ok()?);
+        Some(f64::from_le_bytes(bytes))
+    }
+
+    /// Converts between little-endian bytes and the byte order of the format.
+    fn reordered<const N: usize>(&self, mut bytes: [u8; N]) -> [u8; N] {
+        if self.is_big_endian {
+            bytes.reverse();
+        }
+        bytes
     }
 }
 

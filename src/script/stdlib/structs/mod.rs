@@ -81,25 +81,23 @@ fn pack(args: &CallArgs<'_>) -> Result<LuaString> {
     args.lua().create_string(out)
 }
 
-/// The error for the first missing argument of `pack`. The library sees a nil there, which Redis's
-/// text shows.
-fn missing(args: &CallArgs<'_>, position: usize, expected: &str) -> Option<Error> {
-    let is_first_missing = position == args.count() + 1;
-    is_first_missing.then(|| args.bad(position, &format!("{expected} expected, got nil")))
+/// Fails for the first missing argument of `pack`. The library sees a nil there, which Redis's text
+/// shows.
+fn check_given(args: &CallArgs<'_>, position: usize, expected: &str) -> Result<()> {
+    if position == args.count() + 1 {
+        return Err(args.bad(position, &format!("{expected} expected, got nil")));
+    }
+    Ok(())
 }
 
 fn packed_number(args: &CallArgs<'_>, position: usize) -> Result<f64> {
-    match missing(args, position, "number") {
-        Some(error) => Err(error),
-        None => args.number(position),
-    }
+    check_given(args, position, "number")?;
+    args.number(position)
 }
 
 fn packed_string(args: &CallArgs<'_>, position: usize) -> Result<LuaString> {
-    match missing(args, position, "string") {
-        Some(error) => Err(error),
-        None => args.string(position),
-    }
+    check_given(args, position, "string")?;
+    args.string(position)
 }
 
 fn unpack(args: &CallArgs<'_>) -> Result<MultiValue> {
