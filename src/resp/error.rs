@@ -28,13 +28,6 @@ macro_rules! errors {
             WrongArity(Cow<'static, str>),
             /// `ERR invalid expire time in '<command>' command`
             InvalidExpireTime(Cow<'static, str>),
-            /// `ERR unknown command …`; see [`Error::unknown_command`].
-            UnknownCommand(String),
-            /// `ERR unknown subcommand …`; see [`Error::unknown_subcommand`] and
-            /// [`Error::bad_subcommand`].
-            UnknownSubcommand(String),
-            /// `NOPERM …`; see [`Error::no_permission_for_command`].
-            NoPermission(String),
             /// `MOVED <slot> <host>:<port>`; see [`Error::moved`].
             Moved { slot: u16, line: String },
             /// `CLUSTERDOWN … waits for …`: the gateway has given up holding the request.
@@ -109,7 +102,6 @@ errors! {
         wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.",
     BusyKey => "BUSYKEY Target key name already exists.",
     NoScript => "NOSCRIPT No matching script. Please use EVAL.",
-    MaxClients => "ERR max number of clients reached",
 
     NoAuth => "NOAUTH Authentication required.",
     NoAuthHello => "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> \
@@ -132,7 +124,6 @@ errors! {
     NotFromScript => "ERR This Redis command is not allowed from script",
 
     DbOutOfRange => "ERR DB index is out of range",
-    InvalidDbIndex => "ERR invalid DB index",
     InvalidFirstDb => "ERR invalid first DB index",
     InvalidSecondDb => "ERR invalid second DB index",
     SelectInCluster => "ERR SELECT is not allowed in cluster mode. For other databases, connect to the gateway at gateway-port",
@@ -145,7 +136,6 @@ errors! {
     CrossSlot => "CROSSSLOT Keys in request don't hash to the same slot",
     GatewayCrossSlot => "CROSSSLOT Keys in request don't hash to the same slot. Give them a common \
         hash tag, such as {x}, or use another database",
-    TryAgain => "TRYAGAIN Multiple keys request during rehashing of slot",
     ClusterDown => "CLUSTERDOWN The cluster is down",
     SlotNotServed => "CLUSTERDOWN Hash slot not served",
     DatabaseNotPlaced => "CLUSTERDOWN The cluster could not place the new database on a node; see larder cluster status",
@@ -153,14 +143,12 @@ errors! {
     ClusterDisabled => "ERR This instance has cluster support disabled",
 
     NoSuchClient => "ERR No such client",
-    NoSuchUser => "ERR No such user",
     ClientName => "ERR Client names cannot contain spaces, newlines or special characters.",
     InvalidCommand => "ERR Invalid command specified",
     NoKeyArguments => "ERR The command has no key arguments",
     InvalidCommandArity => "ERR Invalid number of arguments specified for command",
     InvalidCommandArguments => "ERR Invalid arguments specified for command",
     NumkeysNotPositive => "ERR numkeys should be greater than 0",
-    NoConfigFile => "ERR The server is running without a config file",
     DebugRefused => "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can \
         run it from a local connection, otherwise you need to set this option in the configuration file, and then \
         restart the server.",
@@ -220,14 +208,14 @@ impl Error {
             quoted.push_str("' ");
         }
         let name = quote(args.get(0).unwrap_or_default(), QUOTED_MAX_BYTES);
-        Self::UnknownCommand(format!(
+        Self::Custom(format!(
             "ERR unknown command '{name}', with args beginning with: {quoted}"
         ))
     }
 
     /// The command has no subcommand of this name.
     pub fn unknown_subcommand(command: &str, subcommand: &[u8]) -> Self {
-        Self::UnknownSubcommand(format!(
+        Self::Custom(format!(
             "ERR unknown subcommand '{}'. Try {} HELP.",
             quote(subcommand, QUOTED_MAX_BYTES),
             command.to_ascii_uppercase()
@@ -236,7 +224,7 @@ impl Error {
 
     /// The subcommand exists, but not with these arguments.
     pub fn bad_subcommand(command: &str, subcommand: &[u8]) -> Self {
-        Self::UnknownSubcommand(format!(
+        Self::Custom(format!(
             "ERR unknown subcommand or wrong number of arguments for '{}'. Try {} HELP.",
             quote(subcommand, QUOTED_MAX_BYTES),
             command.to_ascii_uppercase()
@@ -245,7 +233,7 @@ impl Error {
 
     /// The ACL rules of `user` do not allow `command`.
     pub fn no_permission_for_command(user: &str, command: &str) -> Self {
-        Self::NoPermission(format!(
+        Self::Custom(format!(
             "NOPERM User {user} has no permissions to run the '{command}' command"
         ))
     }
@@ -291,12 +279,9 @@ impl fmt::Display for Error {
                 write!(formatter, "ERR invalid expire time in '{command}' command")
             }
             Self::Protocol(error) => write!(formatter, "ERR {error}"),
-            Self::UnknownCommand(line)
-            | Self::UnknownSubcommand(line)
-            | Self::NoPermission(line)
-            | Self::HoldEnded(line)
-            | Self::Moved { line, .. }
-            | Self::Custom(line) => formatter.write_str(line),
+            Self::HoldEnded(line) | Self::Moved { line, .. } | Self::Custom(line) => {
+                formatter.write_str(line)
+            }
             fixed => formatter.write_str(fixed.fixed_text().unwrap_or("ERR")),
         }
     }
@@ -317,66 +302,53 @@ fn quote(bytes: &[u8], max: usize) -> Cow<'_, str> {
 }
 
 /// Reason why input is not a valid request. The connection must be closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// The count line has no valid number, or exceeds the limit.
+    #[error("Protocol error: invalid multibulk length")]
     InvalidCount,
     /// A length line has no valid number, a negative one, or exceeds the limit.
+    #[error("Protocol error: invalid bulk length")]
     InvalidLength,
     /// A bulk string begins with this byte instead of `$`.
+    #[error("Protocol error: expected '$', got '{}'", char::from(*.0))]
     ExpectedBulk(u8),
     /// The count line exceeds its maximum length.
+    #[error("Protocol error: too big mbulk count string")]
     TooBigCount,
     /// A length line exceeds its maximum length.
+    #[error("Protocol error: too big bulk count string")]
     TooBigLength,
     /// An inline request exceeds its maximum length.
+    #[error("Protocol error: too big inline request")]
     TooBigInline,
     /// The request exceeds [`REQUEST_MAX_BYTES`](larder_base::limits::REQUEST_MAX_BYTES).
+    #[error("Protocol error: too big request")]
     TooBigRequest,
     /// The received requests exceed `client-query-buffer-limit`.
+    #[error(
+        "Protocol error: unprocessed requests exceed the maximum size (client-query-buffer-limit)"
+    )]
     TooMuchInput,
     /// Too many arguments before authentication.
+    #[error("Protocol error: unauthenticated multibulk length")]
     UnauthenticatedCount,
     /// A too long argument before authentication.
+    #[error("Protocol error: unauthenticated bulk length")]
     UnauthenticatedLength,
     /// An inline request has an unclosed quote.
+    #[error("Protocol error: unbalanced quotes in request")]
     UnbalancedQuotes,
     /// An inline request contains a NUL byte.
+    #[error("Protocol error: NUL byte in inline request")]
     NulInInline,
     /// A count or length line has a CR without LF.
+    #[error("Protocol error: expected LF after CR")]
     LineWithoutLf,
     /// A bulk string is not followed by CR LF.
+    #[error("Protocol error: expected CRLF after bulk")]
     BulkWithoutCrlf,
 }
-
-impl fmt::Display for ProtocolError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let reason = match self {
-            Self::InvalidCount => "invalid multibulk length",
-            Self::InvalidLength => "invalid bulk length",
-            Self::ExpectedBulk(byte) => {
-                let found = char::from(*byte);
-                return write!(formatter, "Protocol error: expected '$', got '{found}'");
-            }
-            Self::TooBigCount => "too big mbulk count string",
-            Self::TooBigLength => "too big bulk count string",
-            Self::TooBigInline => "too big inline request",
-            Self::TooBigRequest => "too big request",
-            Self::TooMuchInput => {
-                "unprocessed requests exceed the maximum size (client-query-buffer-limit)"
-            }
-            Self::UnauthenticatedCount => "unauthenticated multibulk length",
-            Self::UnauthenticatedLength => "unauthenticated bulk length",
-            Self::UnbalancedQuotes => "unbalanced quotes in request",
-            Self::NulInInline => "NUL byte in inline request",
-            Self::LineWithoutLf => "expected LF after CR",
-            Self::BulkWithoutCrlf => "expected CRLF after bulk",
-        };
-        write!(formatter, "Protocol error: {reason}")
-    }
-}
-
-impl std::error::Error for ProtocolError {}
 
 #[cfg(test)]
 mod tests {

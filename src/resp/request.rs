@@ -66,8 +66,9 @@ pub enum Scan {
 }
 
 /// Position of the scanner within a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum ScanPhase {
+    #[default]
     Start,
     /// In the line of an inline request.
     Inline,
@@ -80,7 +81,7 @@ enum ScanPhase {
 }
 
 /// Scans the requests of one connection, one at a time.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Scanner {
     phase: ScanPhase,
     /// Start of the current line or bulk string.
@@ -97,12 +98,6 @@ pub struct Scanner {
     words: Vec<u8>,
 }
 
-impl Default for Scanner {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 /// A scan result other than a complete request, for which the scanner's functions return the
 /// consumed bytes.
 type ScanExit = Scan;
@@ -112,16 +107,7 @@ const ONE_MORE: ScanExit = Scan::Incomplete { wanted_bytes: 1 };
 impl Scanner {
     /// Creates a scanner without allocating.
     pub fn new() -> Self {
-        Self {
-            phase: ScanPhase::Start,
-            start: 0,
-            searched: 0,
-            bulk_bytes: 0,
-            remaining: 0,
-            ranges: Vec::new(),
-            inline: false,
-            words: Vec::new(),
-        }
+        Self::default()
     }
 
     /// Scans one request. `buf` must begin with its first byte: after `Incomplete`, pass the same

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use larder_base::limits::SHARED_REPLY_MIN;
 use larder_base::num::{DoubleText, IntegerText};
 use std::fmt::{self, Write};
-use std::io::IoSlice;
+use std::io::{IoSlice, Write as _};
 
 /// Longest header: a type byte, 20 digits, CR LF.
 const HEADER_MAX: usize = 23;
@@ -311,7 +311,7 @@ impl Reply {
     pub fn bulk_display(&mut self, value: impl fmt::Display) {
         let mark = self.mark();
         // Writing to memory cannot fail.
-        let _ = write!(UnescapedText(self.out.tail()), "{value}");
+        let _ = write!(self.out.tail(), "{value}");
         let header = Header::new(b'$', self.bytes_since(mark) as i64);
         self.out.insert_header(mark, header.as_bytes());
         self.out.extend(b"\r\n");
@@ -694,16 +694,6 @@ impl Header {
     #[inline]
     fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.len]
-    }
-}
-
-/// A [`Write`] for text that needs no escaping.
-struct UnescapedText<'a>(&'a mut Vec<u8>);
-
-impl Write for UnescapedText<'_> {
-    fn write_str(&mut self, text: &str) -> fmt::Result {
-        self.0.extend_from_slice(text.as_bytes());
-        Ok(())
     }
 }
 
