@@ -16,7 +16,7 @@ use tracing::{info, warn};
 use crate::dir_owner;
 use crate::file::{self, ReplacingFile};
 use crate::jobs::JobRunner;
-use crate::load::{self, Loaded};
+use crate::load;
 use crate::save::{Recipient, SaveOptions};
 use larder_base::file::{create, create_directory, open, remove, with_suffix};
 use larder_base::text::{counted, duration, human_memory};
@@ -227,42 +227,26 @@ fn check_writable(path: &Path) -> io::Result<()> {
 /// A node has saved it at a format level that this release does not read, or an RDB file that is
 /// not loaded in full is required or hides a restart file.
 pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option<RestoredNode>> {
-    let Some(Snapshot {
-        file,
-        bytes,
-        is_restart_file,
-        path,
-        replaced,
-    }) = snapshot
-    else {
+    let Some(snapshot) = snapshot else {
         return Ok(None);
     };
-
-    let loaded = LoadedFile { path };
-    info!(
-        "loading {} ({})",
-        loaded.path.display(),
-        human_memory(bytes)
+    let name = snapshot.path.display();
+    info!("loading {name} ({})", human_memory(snapshot.bytes));
+    let loaded = load::load(
+        hub,
+        &snapshot.file,
+        snapshot.bytes,
+        snapshot.is_restart_file,
     );
-    let Loaded {
-        node,
-        skipped,
-        error,
-        is_outdated,
-        unknown_level,
-        saved_keys,
-        saved_seconds,
-        ..
-    } = load::load(hub, &file, bytes, is_restart_file);
-    if let Some(level) = unknown_level {
-        bail!("{}: {level}", loaded.path.display());
+    if let Some(level) = loaded.unknown_level {
+        bail!("{name}: {level}");
     }
 
     let status = hub.persistence.status().load;
-    if !is_outdated {
+    if !loaded.is_outdated {
         let seconds = hub.clock.unix_time().since(status.started_at).as_secs_f64();
         let evicted = hub.keyspace.removals().evicted;
-        let age = saved_seconds.map_or_else(
+        let age = loaded.saved_seconds.map_or_else(
             || "unknown".to_owned(),
             |saved| duration((status.started_at.as_millis() / 1000).saturating_sub(saved) * 1000),
         );
@@ -274,8 +258,8 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
     }
 
     let outdated = "it is not from a node's shutdown, so its keys may be outdated; `larder import` loads them all the same";
-    let read_keys = status.keys + status.expired_keys + skipped.total();
-    let lost = saved_keys.map(|keys| {
+    let read_keys = status.keys + status.expired_keys + loaded.skipped.total();
+    let lost = loaded.saved_keys.map(|keys| {
         format!(
             ", which had {}",
             counted(keys.saturating_sub(read_keys), "key")
@@ -283,12 +267,14 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
     });
     let is_intact = status.damaged_sections == 0
         && matches!(
-            error,
+            loaded.error,
             None | Some(ReadError::Format(FormatError::UnknownType(_)))
         );
     let problems = [
-        is_outdated.then(|| outdated.to_owned()),
-        error.map(|reason| format!("cannot read all of it: {reason}")),
+        loaded.is_outdated.then(|| outdated.to_owned()),
+        loaded
+            .error
+            .map(|reason| format!("cannot read all of it: {reason}")),
         (status.damaged_sections > 0).then(|| {
             format!(
                 "damaged sections: {}{}",
@@ -296,26 +282,28 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
                 lost.unwrap_or_default()
             )
         }),
-        (skipped.total() > 0).then(|| format!("skipped keys: {skipped}")),
+        (loaded.skipped.total() > 0).then(|| format!("skipped keys: {}", loaded.skipped)),
     ];
     let problems: Vec<String> = problems.into_iter().flatten().collect();
     let problem = problems.join("; ");
 
-    match replaced {
-        Some(restart) if problem.is_empty() => remove_replaced(&loaded.path, &restart),
-        Some(restart) => return Err(conflict(&loaded.path, &restart, &problem)),
+    match snapshot.replaced {
+        Some(restart) if problem.is_empty() => remove_replaced(&snapshot.path, &restart),
+        Some(restart) => return Err(conflict(&snapshot.path, &restart, &problem)),
         None if problem.is_empty() => {}
-        None if is_intact && !is_restart_file && requires_rdb_file(hub) => bail!(
-            "{}: {problem}; in Redis, delete or convert what Larder cannot load and save again, \
-             or move the file away to start empty",
-            loaded.path.display()
+        None if is_intact && !snapshot.is_restart_file && requires_rdb_file(hub) => bail!(
+            "{name}: {problem}; in Redis, delete or convert what Larder cannot load and save \
+             again, or move the file away to start empty"
         ),
-        None => keep(&loaded.path, Some(&file), &problem),
+        None => keep(&snapshot.path, Some(&snapshot.file), &problem),
     }
 
     // The removal is quick while the file is open, because its blocks are freed only afterwards.
     hub.retire_restart_file();
-    Ok(node.map(|node| RestoredNode { node, file: loaded }))
+    let file = LoadedFile {
+        path: snapshot.path,
+    };
+    Ok(loaded.node.map(|node| RestoredNode { node, file }))
 }
 
 /// Serves all keys.

@@ -142,7 +142,7 @@ impl Link<'_> {
         };
 
         let sink = Prefixed {
-            prefix: Some(format!("$EOF:{mark}\r\n")),
+            prefix: format!("$EOF:{mark}\r\n"),
             link: self,
             has_begun: &has_begun,
         };
@@ -383,16 +383,15 @@ impl ChangeStream<'_> {
 
 /// Writes a line before the first byte of a snapshot.
 struct Prefixed<'a> {
-    prefix: Option<String>,
+    prefix: String,
     link: Link<'a>,
     has_begun: &'a Cell<bool>,
 }
 
 impl Write for Prefixed<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.has_begun.set(true);
-        if let Some(prefix) = self.prefix.take() {
-            self.link.write_all(prefix.as_bytes())?;
+        if !self.has_begun.replace(true) {
+            self.link.write_all(self.prefix.as_bytes())?;
         }
         self.link.write(bytes)
     }

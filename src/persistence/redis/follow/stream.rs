@@ -22,7 +22,7 @@ pub enum StreamMessage {
 }
 
 /// The state between two reads.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct CommandStream {
     scanner: Scanner,
     input: Vec<u8>,
@@ -39,16 +39,11 @@ pub struct CommandStream {
 impl CommandStream {
     /// Begins at a position between two messages.
     pub fn new(position: StreamPosition) -> Self {
-        let offset = position.offset;
-        let db = position.db;
         Self {
-            scanner: Scanner::new(),
-            input: Vec::new(),
-            used: 0,
+            offset: position.offset,
+            db: position.db,
             position,
-            offset,
-            db,
-            transaction: None,
+            ..Self::default()
         }
     }
 
