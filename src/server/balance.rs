@@ -62,6 +62,7 @@ impl Balancer {
 
         let loads = context
             .thread
+            .group
             .workers
             .iter()
             .map(|other| (other, other.load_permille.load(Ordering::Relaxed)));

@@ -37,15 +37,13 @@ use std::sync::mpsc::sync_channel;
 
 use anyhow::Context;
 use tokio::runtime::Builder;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{error, info};
 
 use crate::net::listener::{Acceptor, BoundListener};
-use crate::replacement::InheritedState;
 use crate::threads::Threads;
-use crate::worker::{WorkerConfig, WorkerHandle};
-use larder_base::limits::HANDOFF_MAX;
+use crate::worker::WorkerHandle;
 use larder_config::Config;
 use larder_hub::Hub;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
@@ -94,28 +92,15 @@ impl Server {
     fn start_threads(&self, bound: Vec<BoundListener>) -> io::Result<()> {
         let (stop, stopped) = watch::channel(false);
         let (resumed, resumptions) = sync_channel(1);
-        let (senders, queues): (Vec<_>, Vec<_>) = self
-            .hub
-            .stats
-            .workers
-            .iter()
-            .map(|_| mpsc::channel(HANDOFF_MAX))
-            .unzip();
-        let workers: Arc<[WorkerHandle]> = senders.into_iter().map(WorkerHandle::new).collect();
-
-        for (index, queue) in queues.into_iter().enumerate() {
-            let config = WorkerConfig {
-                index,
-                hub: Arc::clone(&self.hub),
-                workers: Arc::clone(&workers),
-                queue,
-                resumed: resumed.clone(),
-                stop: stopped.clone(),
-                threads: Arc::clone(&self.threads),
-                inherited: InheritedState::default(),
-            };
-            self.threads
-                .spawn(format!("larder-{index}"), move || worker::run(config))?;
+        let (workers, configs) = worker::prepare_all(
+            &self.hub,
+            resumed,
+            stopped.clone(),
+            Arc::clone(&self.threads),
+        );
+        for config in configs {
+            let name = format!("larder-{}", config.index);
+            self.threads.spawn(name, move || worker::run(config))?;
         }
 
         let hub = Arc::clone(&self.hub);

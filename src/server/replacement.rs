@@ -24,15 +24,14 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, mpsc};
 use tokio::task::spawn_local;
 use tracing::{info, warn};
 
 use crate::connection::scratch::WorkerContext;
 use crate::connection::transfer::{ConnectionSlot, HandoffTiming};
 use crate::net::listener::Handoff;
-use crate::threads::Threads;
-use crate::worker::{self, WorkerConfig, WorkerHandle};
+use crate::worker::{self, WorkerConfig, WorkerGroup};
 use larder_base::text::counted;
 use larder_command::core::subscriptions::Subscriptions;
 use larder_hub::clients::Client;
@@ -53,14 +52,9 @@ pub struct InheritedState {
 
 /// A worker's thread, with all that another one needs to replace it.
 pub(crate) struct WorkerThread {
-    threads: Arc<Threads>,
-    stop: watch::Receiver<bool>,
+    pub(super) group: WorkerGroup,
     /// Accepted connections; `None` after the replacement.
     queue: RefCell<Option<mpsc::Receiver<Handoff>>>,
-    /// All workers, by their index.
-    pub(super) workers: Arc<[WorkerHandle]>,
-    /// See [`WorkerConfig::resumed`].
-    pub(super) resumed: SyncSender<()>,
     /// A connection was polled in this round of the client checks.
     pub(super) is_active: Cell<bool>,
     background_tasks: RefCell<Vec<Weak<BackgroundTask>>>,
@@ -75,19 +69,10 @@ pub(crate) struct WorkerThread {
 
 impl WorkerThread {
     /// The thread that starts with this configuration.
-    pub(crate) fn new(
-        threads: Arc<Threads>,
-        stop: watch::Receiver<bool>,
-        queue: mpsc::Receiver<Handoff>,
-        workers: Arc<[WorkerHandle]>,
-        resumed: SyncSender<()>,
-    ) -> Self {
+    pub(crate) fn new(group: WorkerGroup, queue: mpsc::Receiver<Handoff>) -> Self {
         Self {
-            threads,
-            stop,
+            group,
             queue: RefCell::new(Some(queue)),
-            workers,
-            resumed,
             is_active: Cell::new(false),
             background_tasks: RefCell::default(),
             is_replaced: Cell::new(false),
@@ -192,11 +177,8 @@ impl WorkerContext {
         let config = WorkerConfig {
             index: self.index,
             hub: Arc::clone(&self.hub),
-            workers: Arc::clone(&self.thread.workers),
+            group: self.thread.group.clone(),
             queue,
-            resumed: self.thread.resumed.clone(),
-            stop: self.thread.stop.clone(),
-            threads: Arc::clone(&self.thread.threads),
             inherited,
         };
         // The new thread waits for the configuration.
@@ -212,6 +194,7 @@ impl WorkerContext {
         let (sender, config) = sync_channel::<WorkerConfig>(1);
         let (ready, is_ready) = sync_channel(1);
         self.thread
+            .group
             .threads
             .spawn(format!("larder-{}", self.index), move || {
                 match worker::build_runtime() {

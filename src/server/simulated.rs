@@ -10,10 +10,8 @@ use tokio::task::spawn_local;
 
 use crate::net::listener::{Acceptor, Handoff, HandoffOrigin, ListenerKind};
 use crate::net::socket::AcceptedSocket;
-use crate::replacement::InheritedState;
 use crate::threads::Threads;
-use crate::worker::{self, WorkerConfig, WorkerHandle};
-use larder_base::limits::HANDOFF_MAX;
+use crate::worker;
 use larder_hub::Hub;
 use larder_hub::clients::NewClient;
 use larder_socket::transport::AsyncSocket;
@@ -26,22 +24,13 @@ pub type AcceptQueue = mpsc::Receiver<Box<dyn AsyncSocket>>;
 /// The tasks of all workers go to the current `LocalSet`. The work of the timer thread is left to
 /// the caller.
 pub async fn serve(hub: Arc<Hub>, mut client_port: AcceptQueue, mut gateway_port: AcceptQueue) {
-    let channels = hub.stats.workers.iter().map(|_| mpsc::channel(HANDOFF_MAX));
-    let (senders, queues): (Vec<_>, Vec<_>) = channels.unzip();
-    let workers: Arc<[WorkerHandle]> = senders.into_iter().map(WorkerHandle::new).collect();
     // The workers stop when this sender is dropped.
     let stop = watch::Sender::new(false);
-    for (index, queue) in queues.into_iter().enumerate() {
-        spawn_local(worker::serve(WorkerConfig {
-            index,
-            hub: Arc::clone(&hub),
-            workers: Arc::clone(&workers),
-            queue,
-            resumed: sync_channel(1).0,
-            stop: stop.subscribe(),
-            threads: Arc::new(Threads::new(Arc::clone(&hub))),
-            inherited: InheritedState::default(),
-        }));
+    let threads = Arc::new(Threads::new(Arc::clone(&hub)));
+    let (workers, configs) =
+        worker::prepare_all(&hub, sync_channel(1).0, stop.subscribe(), threads);
+    for config in configs {
+        spawn_local(worker::serve(config));
     }
 
     let links = hub.cluster.gateway_links.listen();

@@ -38,6 +38,7 @@ use crate::replacement::InheritedState;
 use crate::threads::Threads;
 use crate::timer::Rest;
 use larder_base::clock::UnixTime;
+use larder_base::limits::HANDOFF_MAX;
 use larder_base::lock::Mutex;
 use larder_command::core::context::WorkerLocal;
 use larder_command::scripting;
@@ -86,21 +87,55 @@ impl WorkerHandle {
     }
 }
 
+/// What the threads of all workers have in common.
+#[derive(Clone)]
+pub struct WorkerGroup {
+    /// All workers, by their index.
+    pub workers: Arc<[WorkerHandle]>,
+    /// Tells the timer thread that a worker has ended its rest.
+    pub resumed: SyncSender<()>,
+    /// Becomes true when the workers must stop, even with open connections.
+    pub stop: watch::Receiver<bool>,
+    pub threads: Arc<Threads>,
+}
+
 /// Parameters of a worker, which are sent to its thread.
 pub struct WorkerConfig {
     pub index: usize,
     pub hub: Arc<Hub>,
-    /// All workers, by their index.
-    pub workers: Arc<[WorkerHandle]>,
+    pub group: WorkerGroup,
     /// Accepted connections.
     pub queue: mpsc::Receiver<Handoff>,
-    /// Tells the timer thread that the worker has ended its rest.
-    pub resumed: SyncSender<()>,
-    /// Becomes true when the worker must stop, even with open connections.
-    pub stop: watch::Receiver<bool>,
-    pub threads: Arc<Threads>,
     /// From the thread that this one replaces.
     pub inherited: InheritedState,
+}
+
+/// Creates the handles of all workers, and the parameters with which each of them starts. See
+/// [`WorkerGroup`] for the arguments.
+pub(crate) fn prepare_all(
+    hub: &Arc<Hub>,
+    resumed: SyncSender<()>,
+    stop: watch::Receiver<bool>,
+    threads: Arc<Threads>,
+) -> (Arc<[WorkerHandle]>, Vec<WorkerConfig>) {
+    let channels = hub.stats.workers.iter().map(|_| mpsc::channel(HANDOFF_MAX));
+    let (senders, queues): (Vec<_>, Vec<_>) = channels.unzip();
+    let group = WorkerGroup {
+        workers: senders.into_iter().map(WorkerHandle::new).collect(),
+        resumed,
+        stop,
+        threads,
+    };
+
+    let config = |(index, queue)| WorkerConfig {
+        index,
+        hub: Arc::clone(hub),
+        group: group.clone(),
+        queue,
+        inherited: InheritedState::default(),
+    };
+    let configs = queues.into_iter().enumerate().map(config).collect();
+    (group.workers, configs)
 }
 
 /// Serves connections until the server stops. Fails only if the runtime cannot be built.
@@ -120,7 +155,7 @@ pub(crate) fn build_runtime() -> io::Result<LocalRuntime> {
 /// Serves connections until the server stops, or until another thread continues as this worker.
 pub(crate) async fn serve(mut config: WorkerConfig) {
     let index = config.index;
-    let mut stop = config.stop.clone();
+    let mut stop = config.group.stop.clone();
     let inherited = mem::take(&mut config.inherited.connections);
     let context = WorkerContext::new(config);
 
@@ -169,7 +204,7 @@ async fn accept_connections(context: Rc<WorkerContext>) {
 impl WorkerContext {
     /// The part of this worker that other threads use.
     pub(super) fn handle(&self) -> &WorkerHandle {
-        &self.thread.workers[self.index]
+        &self.thread.group.workers[self.index]
     }
 
     /// Call it whenever a connection is polled. It ends the worker's rest.
@@ -336,7 +371,7 @@ async fn run_client_checks(context: Rc<WorkerContext>) {
     loop {
         if context.handle().rest.lock().take().is_some() {
             // If the channel is full, the timer thread is about to wake anyway.
-            let _ = context.thread.resumed.try_send(());
+            let _ = context.thread.group.resumed.try_send(());
             balancer = Balancer::new(&context);
         }
 

@@ -51,11 +51,8 @@ impl WorkerContext {
         let WorkerConfig {
             index,
             hub,
-            workers,
+            group,
             queue,
-            resumed,
-            stop,
-            threads,
             inherited,
         } = config;
         let mut worker = WorkerLocal::new(Arc::clone(&hub), index);
@@ -76,7 +73,7 @@ impl WorkerContext {
                 }),
                 hub,
                 index,
-                thread: WorkerThread::new(threads, stop, queue, workers, resumed),
+                thread: WorkerThread::new(group, queue),
                 batch,
                 connections: RefCell::default(),
                 ending_subscriptions: RefCell::new(inherited.ending_subscriptions),

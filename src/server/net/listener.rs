@@ -49,14 +49,8 @@ pub enum BoundListener {
     Tcp(std::net::TcpListener, SocketAddr),
     /// The client port with TLS.
     Tls(std::net::TcpListener, SocketAddr),
-    /// For clients without cluster support.
-    Gateway(std::net::TcpListener, SocketAddr),
-    /// For clients that look for a gateway.
-    Sentinel(std::net::TcpListener),
-    /// For clients outside the cluster's network.
-    External(std::net::TcpListener, SocketAddr),
-    /// For operators.
-    Admin(std::net::TcpListener),
+    /// Any other port.
+    Other(std::net::TcpListener, ListenerKind),
     Unix(std::os::unix::net::UnixListener, SocketFile),
 }
 
@@ -127,16 +121,14 @@ fn bind_optional_listeners(config: &Config, bound: &mut Vec<BoundListener>) -> a
         if let Some((listener, local)) = bind_optional_port(address, config.tls_port, config)? {
             bound.push(BoundListener::Tls(listener, local));
         }
-        if let Some((listener, local)) = bind_optional_port(address, config.gateway_port, config)? {
-            bound.push(BoundListener::Gateway(listener, local));
-        }
-        if let Some((listener, _)) = bind_optional_port(address, config.sentinel_port, config)? {
-            bound.push(BoundListener::Sentinel(listener));
-        }
-        if let Some((listener, local)) =
-            bind_optional_port(address, config.cluster_external_port, config)?
-        {
-            bound.push(BoundListener::External(listener, local));
+        for (port, kind) in [
+            (config.gateway_port, ListenerKind::Gateway),
+            (config.sentinel_port, ListenerKind::Sentinel),
+            (config.cluster_external_port, ListenerKind::External),
+        ] {
+            if let Some((listener, _)) = bind_optional_port(address, port, config)? {
+                bound.push(BoundListener::Other(listener, kind));
+            }
         }
     }
 
@@ -145,7 +137,7 @@ fn bind_optional_listeners(config: &Config, bound: &mut Vec<BoundListener>) -> a
         optional: false,
     };
     let admin = bind_optional_port(loopback, config.admin_port, config)?;
-    bound.extend(admin.map(|(listener, _)| BoundListener::Admin(listener)));
+    bound.extend(admin.map(|(listener, _)| BoundListener::Other(listener, ListenerKind::Admin)));
     Ok(())
 }
 
@@ -304,7 +296,9 @@ pub enum HandoffOrigin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenerKind {
     Main,
+    /// For clients without cluster support.
     Gateway,
+    /// For clients that look for a gateway.
     Sentinel,
     /// For clients outside the cluster's network.
     External,
@@ -343,13 +337,8 @@ impl Acceptor {
     /// cannot be used.
     pub(crate) async fn run(mut self, bound: BoundListener) -> io::Result<()> {
         self.listener_kind = match bound {
-            BoundListener::Tcp(..) | BoundListener::Tls(..) | BoundListener::Unix(..) => {
-                ListenerKind::Main
-            }
-            BoundListener::Gateway(..) => ListenerKind::Gateway,
-            BoundListener::Sentinel(..) => ListenerKind::Sentinel,
-            BoundListener::External(..) => ListenerKind::External,
-            BoundListener::Admin(..) => ListenerKind::Admin,
+            BoundListener::Other(_, kind) => kind,
+            _ => ListenerKind::Main,
         };
 
         let follows_cluster = matches!(
@@ -359,12 +348,12 @@ impl Acceptor {
         self.uses_tls = bound.tls_address().is_some() || follows_cluster;
 
         match bound {
-            BoundListener::Gateway(listener, _) => self.run_gateway(listener).await,
+            BoundListener::Other(listener, ListenerKind::Gateway) => {
+                self.run_gateway(listener).await
+            }
             BoundListener::Tcp(listener, _)
             | BoundListener::Tls(listener, _)
-            | BoundListener::Sentinel(listener)
-            | BoundListener::External(listener, _)
-            | BoundListener::Admin(listener) => {
+            | BoundListener::Other(listener, _) => {
                 let listener = TcpListener::from_std(listener)?;
                 loop {
                     let accepted = IncomingConnection::accept_tcp(&listener).await;
@@ -621,11 +610,9 @@ impl IncomingConnection {
 
     /// Sends the reason, if the socket accepts it at once, and closes.
     fn reject(self, reason: &str) {
-        let socket = SockRef::from(&self.socket);
-        let sent = (&*socket).write_all(reason.as_bytes());
-        if sent.is_ok() {
+        if (&self.socket).write_all(reason.as_bytes()).is_ok() {
             // A failure only means that the client gets no reason.
-            drop(socket.shutdown(std::net::Shutdown::Write));
+            drop(self.socket.shutdown(std::net::Shutdown::Write));
         }
     }
 
@@ -633,14 +620,14 @@ impl IncomingConnection {
     fn set_options(&self, keepalive_s: u64) {
         if !self.is_unix {
             drop(self.socket.set_tcp_nodelay(true));
-            set_keepalive(&SockRef::from(&self.socket), keepalive_s);
+            set_keepalive(&self.socket, keepalive_s);
         }
     }
 }
 
 /// Enables TCP keepalive after this many seconds of silence; 0 disables it. Failures are ignored,
 /// because they mean that the connection has already ended.
-fn set_keepalive(socket: &SockRef<'_>, keepalive_s: u64) {
+fn set_keepalive(socket: &Socket, keepalive_s: u64) {
     if keepalive_s > 0 {
         // Like Redis: the first probe after the interval, then three more at a third of it.
         let keepalive = TcpKeepalive::new()

@@ -137,11 +137,8 @@ impl TlsSocket {
 /// Treats a connection that ends without TLS's own announcement like any other end. Requests have
 /// their own framing, so none can be truncated unnoticed.
 pub(crate) fn tolerate_abrupt_end<T: Default>(result: io::Result<T>) -> io::Result<T> {
-    result.or_else(|error| {
-        if error.kind() == io::ErrorKind::UnexpectedEof {
-            Ok(T::default())
-        } else {
-            Err(error)
-        }
-    })
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(T::default()),
+        other => other,
+    }
 }
