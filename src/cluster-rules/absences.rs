@@ -53,7 +53,7 @@ struct Wait {
 }
 
 /// The begins of the absences and the last outage, as this node has seen them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Absences {
     outage_min: Duration,
     /// `None` without a cluster.
@@ -78,13 +78,7 @@ impl Absences {
     pub fn new(outage_min: Duration) -> Self {
         Self {
             outage_min,
-            generation: None,
-            is_recovering: false,
-            recovery_at: None,
-            leased_at: None,
-            outage_at: None,
-            waits: BTreeMap::new(),
-            progress: BTreeMap::new(),
+            ..Self::default()
         }
     }
 

@@ -169,7 +169,7 @@ pub fn assess(seen: &Observations<'_>) -> Health {
 fn spare_copies(seen: &Observations<'_>) -> usize {
     let table = seen.table;
     let copies = table.ranges.iter().map(|range| {
-        let owner = table.members.get(usize::from(range.owner));
+        let owner = table.member_at(range.owner);
         let holders = table.in_sync(range.start).chain(owner);
         holders.filter(|holder| is_up(seen, holder)).count()
     });
@@ -218,8 +218,7 @@ fn outage(seen: &Observations<'_>, working: usize) -> Option<Health> {
 
     let is_serving = |owner: u16| {
         table
-            .members
-            .get(usize::from(owner))
+            .member_at(owner)
             .is_some_and(|owner| is_up(seen, owner))
     };
     let served = table.slots_where(|range| is_serving(range.owner));

@@ -13,7 +13,7 @@ use super::id::{NodeId, NodeProcess};
 use crate::databases;
 use crate::slot_placement::{self, Candidate, NO_OWNER};
 use crate::slot_set::SlotSet;
-use crate::slot_table::{Assignment, Member, MembershipState, Placement, SlotEntry, SlotTable};
+use crate::slot_table::{Assignment, Member, MembershipState, Placement, SlotRange, SlotTable};
 use larder_base::clock::UnixTime;
 use larder_base::slot::SLOT_COUNT;
 use larder_base::sort::ColdSort;
@@ -47,8 +47,7 @@ pub fn place(table: &SlotTable) -> Placement {
         };
         // A slot that waits for a failed member stays there after its return.
         let waits = table
-            .members
-            .get(usize::from(owner))
+            .member_at(owner)
             .is_some_and(|owner| !owner.is_present() && !has_share(owner));
         if waits || targets[number] == NO_OWNER {
             targets[number] = owner;
@@ -66,7 +65,7 @@ pub fn place(table: &SlotTable) -> Placement {
 }
 
 /// The member that should own each slot; [`NO_OWNER`] if no candidate has a weight.
-fn shares(table: &SlotTable, slots: &[SlotEntry], candidates: &[Candidate]) -> Vec<u16> {
+fn shares(table: &SlotTable, slots: &[SlotRange], candidates: &[Candidate]) -> Vec<u16> {
     let mut targets: Vec<u16> = slots.iter().map(|slot| slot.target).collect();
     if table.replicas > 0 {
         move_towards_quotas(&mut targets, slots, candidates);
@@ -76,12 +75,10 @@ fn shares(table: &SlotTable, slots: &[SlotEntry], candidates: &[Candidate]) -> V
 
 /// The in-sync member that takes over a slot that no node serves; [`NO_OWNER`] if the slot waits
 /// for its owner.
-pub(super) fn heir(table: &SlotTable, slot: &SlotEntry, target: u16) -> u16 {
+pub(super) fn heir(table: &SlotTable, slot: &SlotRange, target: u16) -> u16 {
     let awaited = table
-        .members
-        .get(usize::from(slot.owner))
+        .member_at(slot.owner)
         .filter(|owner| owner.is_awaited());
-    let range = slot.to_range(0, 0);
 
     let is_fit = |replica: &Member| match awaited {
         None => replica.is_present() || replica.is_awaited(),
@@ -92,7 +89,7 @@ pub(super) fn heir(table: &SlotTable, slot: &SlotEntry, target: u16) -> u16 {
                 && owner
                     .absence
                     .is_some_and(|absence| replica.joined_at < absence.version)
-                && !table.awaits_comparison(&range, replica)
+                && !table.awaits_comparison(slot, replica)
         }
         // The owner has failed. A replica takes over at once, and only the slots without one wait
         // for the owner.
@@ -102,7 +99,7 @@ pub(super) fn heir(table: &SlotTable, slot: &SlotEntry, target: u16) -> u16 {
     let replicas = slot
         .in_sync
         .into_iter()
-        .filter_map(|index| Some((index, table.members.get(usize::from(index))?)));
+        .filter_map(|index| Some((index, table.member_at(index)?)));
     let fit = replicas.filter(|(_, replica)| is_fit(replica));
     let best = fit.min_by_key(|(index, replica)| {
         (
@@ -116,20 +113,14 @@ pub(super) fn heir(table: &SlotTable, slot: &SlotEntry, target: u16) -> u16 {
 
 /// The runs of slots with the same member, except those with [`NO_OWNER`].
 fn assignments(members: &[u16]) -> Vec<Assignment> {
-    let mut assignments = Vec::new();
-    let mut start = 0;
-    for same in members.chunk_by(|left, right| left == right) {
-        let end = start + same.len() as u16 - 1;
-        if same[0] != NO_OWNER {
-            assignments.push(Assignment {
-                start,
-                end,
-                member: same[0],
-            });
-        }
-        start = end + 1;
-    }
-    assignments
+    slot_placement::owner_ranges(members)
+        .filter(|(member, _)| *member != NO_OWNER)
+        .map(|(member, slots)| Assignment {
+            start: slots.start as u16,
+            end: slots.end as u16 - 1,
+            member,
+        })
+        .collect()
 }
 
 /// Moves `targets` towards the quotas, before the placement assigns the slots without any copy.
@@ -138,13 +129,13 @@ fn assignments(members: &[u16]) -> Vec<Assignment> {
 /// recently acquired slots, so a node that returns, or replaces another, takes over the same
 /// ranges. Rollouts do not fragment the ranges, and the other nodes need no more memory than
 /// before.
-fn move_towards_quotas(targets: &mut [u16], slots: &[SlotEntry], candidates: &[Candidate]) {
+fn move_towards_quotas(targets: &mut [u16], slots: &[SlotRange], candidates: &[Candidate]) {
     let has_weight = |index: &u16| {
         candidates
             .get(usize::from(*index))
             .is_some_and(|candidate| candidate.weight > 0)
     };
-    let holders = |slot: &SlotEntry| {
+    let holders = |slot: &SlotRange| {
         [slot.owner]
             .into_iter()
             .chain(slot.in_sync)
@@ -174,7 +165,7 @@ fn move_towards_quotas(targets: &mut [u16], slots: &[SlotEntry], candidates: &[C
 }
 
 /// Ranges of all slot numbers, most recently acquired first.
-fn slots_by_recency(targets: &[u16], slots: &[SlotEntry]) -> Vec<Range<usize>> {
+fn slots_by_recency(targets: &[u16], slots: &[SlotRange]) -> Vec<Range<usize>> {
     let mut ranges: Vec<(u64, Range<usize>)> = Vec::new();
     for (number, (target, slot)) in targets.iter().zip(slots).enumerate() {
         let epoch = if *target == slot.owner {
@@ -252,10 +243,7 @@ pub fn hand_overs(
     let is_urgent = !primary.is_active() || primary.is_sick();
 
     for range in table.owned_ranges(primary.id) {
-        let target = table
-            .members
-            .get(usize::from(range.target))
-            .map(|target| target.id);
+        let target = table.member_at(range.target).map(|target| target.id);
         let replicas = table.in_sync(range.start).filter(|replica| {
             replica.accepts_slots() && !table.is_path_broken(primary.id, replica.id)
         });

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 
 use super::id::NodeId;
-use crate::slot_set::{SharedSlotSet, SlotSet, WORDS};
+use crate::slot_set::{SharedSlotSet, SlotSet};
 use crate::slot_table::{ClientAddress, Member, SlotTable};
 use larder_base::clock::BootTime;
 use larder_base::lock::RwLock;
@@ -54,7 +54,7 @@ impl RoutingView {
     #[inline]
     pub fn owner(&self, slot: Slot) -> Option<&Member> {
         let at = self.owners.get(usize::from(slot.number()))?;
-        self.table.members.get(usize::from(*at))
+        self.table.member_at(*at)
     }
 
     /// Whether this node owns the slot by the table. It may be paused all the same.
@@ -124,9 +124,9 @@ pub enum SlotLocation<'a> {
 #[derive(Debug)]
 pub struct SlotRouter {
     clustered: bool,
-    served: Box<[AtomicU64]>,
+    served: SharedSlotSet,
     /// Slots whose keys have all arrived, while the table still names the source as the owner.
-    arriving: Box<[AtomicU64]>,
+    arriving: SharedSlotSet,
     /// Slots of which this node is an in-sync replica.
     copied: SharedSlotSet,
     /// A [`BootTime`], which includes suspension; `u64::MAX` without a cluster.
@@ -142,7 +142,9 @@ pub struct SlotRouter {
 impl SlotRouter {
     /// Creates the router of a server outside any cluster. It serves all slots forever.
     pub fn standalone() -> Self {
-        Self::new(false, u64::MAX)
+        let router = Self::new(false, u64::MAX);
+        router.serve(&SlotSet::hash_slots());
+        router
     }
 
     /// Creates the router of a node that has not joined yet. It serves no slot.
@@ -150,16 +152,13 @@ impl SlotRouter {
         Self::new(true, 0)
     }
 
-    fn new(clustered: bool, bits: u64) -> Self {
+    fn new(clustered: bool, lease_until_ns: u64) -> Self {
         Self {
             clustered,
-            served: SlotSet::hash_slots()
-                .0
-                .map(|word| AtomicU64::new(word & bits))
-                .into(),
-            arriving: (0..WORDS).map(|_| AtomicU64::new(0)).collect(),
+            served: SharedSlotSet::default(),
+            arriving: SharedSlotSet::default(),
             copied: SharedSlotSet::default(),
-            lease_until_ns: AtomicU64::new(bits),
+            lease_until_ns: AtomicU64::new(lease_until_ns),
             has_paused_slots: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
             view: RwLock::new(Arc::new(RoutingView::new(
@@ -179,8 +178,7 @@ impl SlotRouter {
     /// Whether this node serves the slot. Call it under the lock of the slot's shard.
     #[inline]
     pub fn serves(&self, slot: Slot) -> bool {
-        let number = slot.number();
-        self.served[number as usize / 64].load(Ordering::Acquire) >> (number % 64) & 1 != 0
+        self.served.contains(slot)
     }
 
     /// Whether this node has a copy of the slot from which clients may read, if outdated values are
@@ -214,10 +212,7 @@ impl SlotRouter {
     pub fn is_ownership_changing(&self) -> bool {
         self.has_paused_slots.load(Ordering::Acquire)
             || self.is_stopped()
-            || self
-                .arriving
-                .iter()
-                .any(|word| word.load(Ordering::Acquire) != 0)
+            || !self.arriving.is_empty()
     }
 
     /// Records whether slots are paused. Set it before the slots
@@ -274,8 +269,7 @@ impl SlotRouter {
         if self.serves(slot) {
             return SlotLocation::Local;
         }
-        let number = slot.number();
-        if self.arriving[number as usize / 64].load(Ordering::Acquire) >> (number % 64) & 1 != 0 {
+        if self.arriving.contains(slot) {
             // The owner may already redirect here. Redirecting back would send the client in
             // circles.
             return SlotLocation::Paused;
@@ -305,36 +299,27 @@ impl SlotRouter {
 
     /// Serves these slots from now on. Their keys must be in place.
     pub fn serve(&self, slots: &SlotSet) {
-        for (word, bits) in self.served.iter().zip(&slots.0) {
-            word.fetch_or(*bits, Ordering::AcqRel);
-        }
+        self.served.insert_all(slots);
     }
 
     /// Stops serving these slots. The caller must then acquire and release the locks of their
     /// shards.
     pub fn stop_serving(&self, slots: &SlotSet) {
-        for (word, bits) in self.served.iter().zip(&slots.0) {
-            word.fetch_and(!*bits, Ordering::AcqRel);
-        }
+        self.served.remove_all(slots);
     }
 
     /// Pauses commands on slots that are about to be served here, or ends that pause.
     pub fn set_arriving(&self, slots: &SlotSet, is_arriving: bool) {
-        for (word, bits) in self.arriving.iter().zip(&slots.0) {
-            match is_arriving {
-                true => word.fetch_or(*bits, Ordering::AcqRel),
-                false => word.fetch_and(!*bits, Ordering::AcqRel),
-            };
+        if is_arriving {
+            self.arriving.insert_all(slots);
+        } else {
+            self.arriving.remove_all(slots);
         }
     }
 
     /// Copy of the set of served slots.
     pub fn served(&self) -> SlotSet {
-        let mut slots = SlotSet::default();
-        for (bits, word) in slots.0.iter_mut().zip(&self.served) {
-            *bits = word.load(Ordering::Acquire);
-        }
-        slots
+        self.served.load()
     }
 }
 

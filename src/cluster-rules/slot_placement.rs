@@ -123,7 +123,7 @@ pub(super) fn splitmix64(value: u64) -> u64 {
 }
 
 /// Maximal ranges of slots with the same owner, ascending.
-fn owner_ranges(table: &[u16]) -> impl Iterator<Item = (u16, Range<usize>)> {
+pub(super) fn owner_ranges(table: &[u16]) -> impl Iterator<Item = (u16, Range<usize>)> {
     let mut start = 0;
     table
         .chunk_by(|left, right| left == right)

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use larder_base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot};
 
-pub(super) const WORDS: usize = ALL_SLOTS_COUNT.div_ceil(64);
+const WORDS: usize = ALL_SLOTS_COUNT.div_ceil(64);
 
 /// Set of hash slots and database slots, with one bit for each.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SlotSet(pub(super) [u64; WORDS]);
+pub struct SlotSet([u64; WORDS]);
 
 impl Default for SlotSet {
     fn default() -> Self {
@@ -34,6 +34,25 @@ impl SharedSlotSet {
         for (word, bits) in self.0.iter().zip(&slots.0) {
             word.fetch_and(*bits, Ordering::AcqRel);
         }
+    }
+
+    /// Adds these slots.
+    pub(crate) fn insert_all(&self, slots: &SlotSet) {
+        for (word, bits) in self.0.iter().zip(&slots.0) {
+            word.fetch_or(*bits, Ordering::AcqRel);
+        }
+    }
+
+    /// Removes these slots.
+    pub(crate) fn remove_all(&self, slots: &SlotSet) {
+        for (word, bits) in self.0.iter().zip(&slots.0) {
+            word.fetch_and(!*bits, Ordering::AcqRel);
+        }
+    }
+
+    /// Whether the set has no slot.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.iter().all(|word| word.load(Ordering::Acquire) == 0)
     }
 
     /// Adds a slot. Returns false if the set has it already.

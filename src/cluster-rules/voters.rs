@@ -5,8 +5,6 @@
 //! Voters stay as long as they can. Each change costs a Raft round, and the cluster tolerates fewer
 //! failures until it is complete.
 
-use std::collections::BTreeMap;
-
 use super::id::NodeId;
 use larder_base::sort::ColdSort;
 
@@ -106,17 +104,8 @@ fn least_represented(spare: &[&VoterCandidate], chosen: &[&VoterCandidate]) -> O
 
 /// Index of the voter to remove: the highest id in the zone with the most voters.
 fn most_represented(chosen: &[&VoterCandidate]) -> usize {
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for member in chosen {
-        *counts.entry(&member.zone).or_default() += 1;
-    }
     (0..chosen.len())
-        .max_by_key(|at| {
-            (
-                counts.get(chosen[*at].zone.as_str()).copied(),
-                chosen[*at].id,
-            )
-        })
+        .max_by_key(|at| (count_in_zone(chosen, &chosen[*at].zone), chosen[*at].id))
         .unwrap_or_default()
 }
 

@@ -119,6 +119,22 @@ impl BootstrapView {
     fn has_unresolved_name(&self) -> bool {
         self.seeds.iter().any(|seed| seed.addresses.is_empty())
     }
+
+    /// Sends a message to each of the selected peers.
+    fn send_to(
+        &self,
+        is_selected: impl Fn(&NodeId) -> bool,
+        message: BootstrapMessage,
+        out: &mut Vec<BootstrapAction>,
+    ) {
+        for peer in self.peers.iter().filter(|peer| is_selected(&peer.id)) {
+            out.push(BootstrapAction::Send {
+                to: peer.id,
+                address: peer.address,
+                message,
+            });
+        }
+    }
 }
 
 /// Message between nodes without a cluster.
@@ -312,16 +328,11 @@ impl Bootstrap {
 
         match message {
             BootstrapMessage::RequestPromise { round, durable } => {
-                let SenderIdentity {
-                    id,
-                    incarnation,
-                    address,
-                } = from;
                 let request = Promise {
-                    proposer: id,
-                    incarnation,
+                    proposer: from.id,
+                    incarnation: from.incarnation,
                     round,
-                    address,
+                    address: from.address,
                     durable,
                 };
                 self.handle_request(now, view, request, &mut out);
@@ -413,23 +424,14 @@ impl Bootstrap {
     /// Starts a round with a promise to itself.
     fn start_round(&mut self, now: BootTime, out: &mut Vec<BootstrapAction>) {
         self.rounds += 1;
-        let BootstrapConfig {
-            id,
-            incarnation,
-            address,
-            ..
-        } = self.config;
-        let durable = self.is_durable();
-        self.set_promise(
-            Some(Promise {
-                proposer: id,
-                incarnation,
-                round: self.rounds,
-                address,
-                durable,
-            }),
-            out,
-        );
+        let promise = Promise {
+            proposer: self.config.id,
+            incarnation: self.config.incarnation,
+            round: self.rounds,
+            address: self.config.address,
+            durable: self.is_durable(),
+        };
+        self.set_promise(Some(promise), out);
         self.promises = Some(BTreeMap::new());
         self.retry_at = now;
     }
@@ -445,17 +447,7 @@ impl Bootstrap {
             incarnation: self.config.incarnation,
             round: self.rounds,
         };
-        for peer in view
-            .peers
-            .iter()
-            .filter(|peer| promises.contains_key(&peer.id))
-        {
-            out.push(BootstrapAction::Send {
-                to: peer.id,
-                address: peer.address,
-                message,
-            });
-        }
+        view.send_to(|id| promises.contains_key(id), message, out);
     }
 
     fn handle_request(
@@ -489,21 +481,14 @@ impl Bootstrap {
     }
 
     fn send_promise(&self, promise: Promise, out: &mut Vec<BootstrapAction>) {
-        let Promise {
-            proposer,
-            incarnation,
-            round,
-            address,
-            durable,
-        } = promise;
         let message = BootstrapMessage::Promise {
-            incarnation,
-            round,
-            durable: self.is_promise_durable(durable),
+            incarnation: promise.incarnation,
+            round: promise.round,
+            durable: self.is_promise_durable(promise.durable),
         };
         out.push(BootstrapAction::Send {
-            to: proposer,
-            address,
+            to: promise.proposer,
+            address: promise.address,
             message,
         });
     }
@@ -555,17 +540,7 @@ impl Bootstrap {
                     round: self.rounds,
                     durable: self.is_durable(),
                 };
-                for peer in view
-                    .peers
-                    .iter()
-                    .filter(|peer| !promises.contains_key(&peer.id))
-                {
-                    out.push(BootstrapAction::Send {
-                        to: peer.id,
-                        address: peer.address,
-                        message,
-                    });
-                }
+                view.send_to(|id| !promises.contains_key(id), message, out);
             }
             (None, Some(promise)) => {
                 let peer = view.peers.iter().find(|peer| peer.id == promise.proposer);

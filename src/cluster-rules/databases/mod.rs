@@ -19,7 +19,7 @@ use crate::rebalance::heir;
 use crate::slot_placement::{Candidate, NO_OWNER};
 use crate::slot_table::in_sync::NO_REPLICAS;
 use crate::slot_table::{
-    Assignment, Member, MembershipState, NewDatabase, Placement, SlotEntry, SlotRange, SlotTable,
+    Assignment, Member, MembershipState, NewDatabase, Placement, SlotRange, SlotTable,
 };
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot};
@@ -58,12 +58,7 @@ pub fn first_placement(
         |_, _| false,
     )[at];
 
-    let id_of = |index: u16| {
-        table
-            .members
-            .get(usize::from(index))
-            .map(|member| member.id)
-    };
+    let id_of = |index: u16| table.member_at(index).map(|member| member.id);
     Some(NewDatabase {
         slot: slot.number(),
         owner: id_of(owner)?,
@@ -85,8 +80,7 @@ pub(super) fn extend_placement(table: &SlotTable, placement: &mut Placement) {
             placement.owners.push(assignment(owner));
             ranges[at].owner = owner;
             if !table
-                .members
-                .get(usize::from(before.owner))
+                .member_at(before.owner)
                 .is_some_and(Member::is_restarting)
             {
                 ranges[at].target = owner;
@@ -105,11 +99,10 @@ pub(super) fn extend_placement(table: &SlotTable, placement: &mut Placement) {
 
 /// The new owner of a database that no node serves; `None` if it is served or must wait.
 fn next_owner(table: &SlotTable, all: &[SlotRange], range: &SlotRange) -> Option<u16> {
-    let slot = SlotEntry::from(range);
     if table.is_served(range.owner) {
         None
-    } else if table.has_valid_copy(&slot) {
-        Some(heir(table, &slot, range.target)).filter(|heir| *heir != NO_OWNER)
+    } else if table.has_valid_copy(range) {
+        Some(heir(table, range, range.target)).filter(|heir| *heir != NO_OWNER)
     } else {
         with_fewest_databases(table, all, &NO_REPLICAS)
     }
@@ -117,13 +110,12 @@ fn next_owner(table: &SlotTable, all: &[SlotRange], range: &SlotRange) -> Option
 
 /// The member that should own a database.
 fn next_target(table: &SlotTable, all: &[SlotRange], range: &SlotRange) -> u16 {
-    let member = |index: u16| table.members.get(usize::from(index));
-    let must_leave = member(range.owner).is_some_and(|owner| {
+    let must_leave = table.member_at(range.owner).is_some_and(|owner| {
         owner.is_present() && (owner.state == MembershipState::Draining || owner.share() == 0)
     });
     // A drain must not wait for a member that restarts.
     let is_fit = |target: &Member| target.accepts_slots() || target.is_restarting() && !must_leave;
-    if member(range.target).is_some_and(is_fit) {
+    if table.member_at(range.target).is_some_and(is_fit) {
         range.target
     } else if must_leave {
         with_fewest_databases(table, all, &range.in_sync).unwrap_or(range.owner)

@@ -132,7 +132,7 @@ impl Situation<'_> {
             Step::Recover => {
                 let lost = self
                     .table
-                    .slots_where(|range| !self.holders(range).any(|any| self.is_up(any)));
+                    .slots_where(|range| !self.table.holders(range).any(|any| self.is_up(any)));
                 (!lost.is_empty()).then(|| Obstacle::harm(self.describe_loss(&lost)))
             }
         }
@@ -154,8 +154,8 @@ impl Situation<'_> {
                 ));
             }
             let lost = self.table.slots_where(|range| {
-                self.holders(range).all(|holder| holder.zone == zone)
-                    && self.holders(range).count() > 1
+                self.table.holders(range).all(|holder| holder.zone == zone)
+                    && self.table.holders(range).count() > 1
             });
             (!lost.is_empty())
                 .then(|| format!("without the zone {zone}, {}", self.describe_loss(&lost)))
@@ -276,8 +276,11 @@ impl Situation<'_> {
     /// The harm if a member is gone with its keys and its vote.
     fn harm_of_discard(&self, member: &Member) -> Option<Obstacle> {
         let has_only_copy = |range: &SlotRange| {
-            self.holders(range).any(|holder| holder.id == member.id)
+            self.table
+                .holders(range)
+                .any(|holder| holder.id == member.id)
                 && !self
+                    .table
                     .holders(range)
                     .any(|other| other.id != member.id && self.is_up(other))
         };
@@ -373,12 +376,6 @@ impl Situation<'_> {
             "{} no copy on a node that stays, so {keys} would be lost",
             with_verb(self.table, lost, "has", "have")
         )
-    }
-
-    /// The members with all keys of these slots, whether they run or not.
-    fn holders(&self, range: &SlotRange) -> impl Iterator<Item = &Member> {
-        let places = range.in_sync.into_iter().chain([range.owner]);
-        places.filter_map(|place| self.table.members.get(usize::from(place)))
     }
 
     fn has_quorum(&self) -> bool {

@@ -106,8 +106,7 @@ impl Situation<'_> {
             .filter(leaves)
             .filter(|member| self.is_up(member))
         {
-            let NodeSize { memory, key_count } =
-                self.sizes.get(&member.id).copied().unwrap_or_default();
+            let NodeSize { memory, key_count } = self.size_of(member);
             // Only the slots without a replica are copied.
             let slots = SlotCounts::of(self.table, member.id);
             let part = |whole: u64, of: u64| {
@@ -128,7 +127,7 @@ impl Situation<'_> {
         let mut used_bytes = 0;
         let mut held = 0;
         for member in self.table.members.iter().filter(is_target) {
-            let size = self.sizes.get(&member.id).copied().unwrap_or_default();
+            let size = self.size_of(member);
             let slots = SlotCounts::of(self.table, member.id);
             targets.push(size.memory);
             used_bytes += u128::from(size.memory.used_bytes);
@@ -150,12 +149,12 @@ impl Situation<'_> {
             member.id != leaving && member.accepts_slots() && self.is_up(member)
         };
         let targets = self.table.members.iter().filter(is_target);
-        targets.map(|member| {
-            self.sizes
-                .get(&member.id)
-                .map(|size| size.memory)
-                .unwrap_or_default()
-        })
+        targets.map(|member| self.size_of(member).memory)
+    }
+
+    /// The size that a member has announced; all 0 if it has announced none.
+    fn size_of(&self, member: &Member) -> NodeSize {
+        self.sizes.get(&member.id).copied().unwrap_or_default()
     }
 }
 

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::entries::UNOWNED;
-use super::{ChangeError, SlotEntry, SlotRange, SlotTable};
+use super::{ChangeError, SlotRange, SlotTable};
 use crate::id::NodeId;
 use crate::slot_set::SlotSet;
 use larder_base::slot::Slot;
@@ -90,19 +90,19 @@ impl SlotTable {
         let owner = self
             .accepting_index(new.owner)
             .ok_or(ChangeError::Outdated)?;
-        let mut entry = SlotEntry {
+        let mut range = SlotRange {
             target: owner,
-            ..UNOWNED
+            ..UNOWNED.with_bounds(new.slot, new.slot)
         }
         .assigned_to(owner, self.version + 1);
         for replica in new.replicas.iter().filter(|replica| **replica != new.owner) {
-            entry.add_replica(
+            range.add_replica(
                 self.accepting_index(*replica)
                     .ok_or(ChangeError::Outdated)?,
             );
         }
         let at = self.ranges.partition_point(|range| range.end < new.slot);
-        self.ranges.insert(at, entry.to_range(new.slot, new.slot));
+        self.ranges.insert(at, range);
         Ok(())
     }
 

@@ -1,5 +1,5 @@
-//! Slots during a change of the table: one entry for each, or only the ranges that the change
-//! affects.
+//! Slots during a change of the table: a copy of its range for each, or only the ranges that the
+//! change affects.
 
 use super::in_sync::NO_REPLICAS;
 use super::{SlotRange, SlotTable};
@@ -7,18 +7,10 @@ use crate::slot_placement::NO_OWNER;
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::slot::SLOT_COUNT;
 
-/// Slot with the fields of its [`SlotRange`].
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct SlotEntry {
-    pub owner: u16,
-    pub target: u16,
-    pub epoch: u64,
-    pub continues: u64,
-    pub in_sync: [u16; REPLICAS_MAX],
-    pub decided_at: u64,
-}
-
-pub(super) const UNOWNED: SlotEntry = SlotEntry {
+/// The state of a slot that has never had an owner. Its bounds have no meaning.
+pub(super) const UNOWNED: SlotRange = SlotRange {
+    start: 0,
+    end: 0,
     owner: NO_OWNER,
     target: NO_OWNER,
     epoch: 0,
@@ -27,31 +19,9 @@ pub(super) const UNOWNED: SlotEntry = SlotEntry {
     decided_at: 0,
 };
 
-impl From<&SlotRange> for SlotEntry {
-    fn from(range: &SlotRange) -> Self {
-        let SlotRange {
-            owner,
-            target,
-            epoch,
-            continues,
-            in_sync,
-            decided_at,
-            ..
-        } = *range;
-        Self {
-            owner,
-            target,
-            epoch,
-            continues,
-            in_sync,
-            decided_at,
-        }
-    }
-}
-
-impl SlotEntry {
-    /// Slot after a failover to `owner`. It keeps its keys if that member is in sync, and starts
-    /// empty otherwise.
+impl SlotRange {
+    /// The slots after a failover to `owner`. They keep their keys if that member is in sync, and
+    /// start empty otherwise.
     pub(crate) fn assigned_to(self, owner: u16, version: u64) -> Self {
         let continues = if self.in_sync.contains(&owner) {
             self.epoch
@@ -60,15 +30,15 @@ impl SlotEntry {
         };
         Self {
             owner,
-            target: self.target,
             epoch: version,
             continues,
             in_sync: NO_REPLICAS,
             decided_at: version,
+            ..self
         }
     }
 
-    /// Slot after a hand-over to an in-sync member. All copies are equal then, so with
+    /// The slots after a hand-over to an in-sync member. All copies are equal then, so with
     /// `keeps_copies` the former owner and the other replicas are in sync.
     pub(crate) fn handed_to(mut self, owner: u16, keeps_copies: bool, version: u64) -> Self {
         let assigned = self.assigned_to(owner, version);
@@ -105,25 +75,14 @@ impl SlotEntry {
         }
     }
 
-    pub(crate) fn to_range(self, start: u16, end: u16) -> SlotRange {
-        let Self {
-            owner,
-            target,
-            epoch,
-            continues,
-            in_sync,
-            decided_at,
-        } = self;
-        SlotRange {
-            start,
-            end,
-            owner,
-            target,
-            epoch,
-            continues,
-            in_sync,
-            decided_at,
-        }
+    /// The same state for the slots from `start` to `end`.
+    pub(super) fn with_bounds(self, start: u16, end: u16) -> Self {
+        Self { start, end, ..self }
+    }
+
+    /// Whether the two differ at most in their bounds.
+    fn has_same_state(&self, other: &Self) -> bool {
+        self.with_bounds(other.start, other.end) == *other
     }
 }
 
@@ -137,37 +96,43 @@ impl SlotTable {
             .max(SLOT_COUNT)
     }
 
-    pub(crate) fn slots(&self) -> Vec<SlotEntry> {
-        let mut slots = vec![UNOWNED; self.all_slots_count()];
+    /// An array with the `value` of its range for each slot, and `unused` where there is no range.
+    pub(super) fn per_slot<T: Clone>(&self, unused: T, value: impl Fn(&SlotRange) -> T) -> Vec<T> {
+        let mut slots = vec![unused; self.all_slots_count()];
         for range in &self.ranges {
-            slots[range.numbers()].fill(SlotEntry::from(range));
+            slots[range.numbers()].fill(value(range));
         }
         slots
     }
 
-    /// Replaces the entries that [`Self::slots`] has returned. Unused databases stay unused.
-    pub(super) fn set_slots(&mut self, slots: &[SlotEntry]) {
+    /// A copy of its range for each slot.
+    pub(crate) fn slots(&self) -> Vec<SlotRange> {
+        self.per_slot(UNOWNED, |range| *range)
+    }
+
+    /// Takes the state of each slot from the changed result of [`Self::slots`]. Unused databases
+    /// stay unused.
+    pub(super) fn set_slots(&mut self, slots: &[SlotRange]) {
         let mut ranges = Vec::new();
         let mut start = 0;
-        for same in slots[..SLOT_COUNT].chunk_by(|left, right| left == right) {
+        for same in slots[..SLOT_COUNT].chunk_by(SlotRange::has_same_state) {
             let next = start + same.len() as u16;
-            ranges.push(same[0].to_range(start, next - 1));
+            ranges.push(same[0].with_bounds(start, next - 1));
             start = next;
         }
         for range in self.database_ranges() {
-            ranges.push(slots[usize::from(range.start)].to_range(range.start, range.end));
+            ranges.push(slots[usize::from(range.start)]);
         }
         self.set_ranges(ranges);
     }
 
     /// Changes the slots of each range in the same way.
-    pub(super) fn edit_all(&mut self, change: impl Fn(&mut SlotEntry)) {
-        let edited = |range: &SlotRange| {
-            let mut slot = SlotEntry::from(range);
-            change(&mut slot);
-            slot.to_range(range.start, range.end)
-        };
-        self.set_ranges(self.ranges.iter().map(edited).collect());
+    pub(super) fn edit_all(&mut self, change: impl Fn(&mut SlotRange)) {
+        let mut ranges = std::mem::take(&mut self.ranges);
+        for range in &mut ranges {
+            change(range);
+        }
+        self.set_ranges(ranges);
     }
 
     /// Changes the indices of members after one was inserted or removed. `number` must keep their
@@ -190,7 +155,7 @@ impl SlotTable {
     pub(super) fn set_ranges(&mut self, ranges: Vec<SlotRange>) {
         self.ranges = ranges;
         self.ranges.dedup_by(|next, last| {
-            let is_same = !next.is_database() && SlotEntry::from(&*next) == SlotEntry::from(&*last);
+            let is_same = !next.is_database() && next.has_same_state(last);
             if is_same {
                 last.end = next.end;
             }

@@ -48,7 +48,6 @@ use paths::{Diagnosis, NodePath};
 use settings::{AgreedSettings, SettingChanges};
 
 pub use databases::NewDatabase;
-pub(super) use entries::SlotEntry;
 pub use in_sync::batch::Batch;
 pub use member::{Absence, ClientAddress, ClientNetwork, Member, MembershipState, Sickness};
 pub use membership::{ClusterSize, NewAbsence};
@@ -376,6 +375,12 @@ impl SlotTable {
         self.index_of(id).map(|at| &self.members[at])
     }
 
+    /// The member with this index into [`Self::members`]; `None` for [`NO_OWNER`].
+    #[inline]
+    pub(crate) fn member_at(&self, index: u16) -> Option<&Member> {
+        self.members.get(usize::from(index))
+    }
+
     /// Whether this process of a node is the member, present or absent.
     pub fn lists(&self, process: NodeProcess) -> bool {
         self.member(process.id)
@@ -415,8 +420,7 @@ impl SlotTable {
 
     /// Finds the owner of a slot; `None` if it waits for one.
     pub fn owner(&self, slot: u16) -> Option<&Member> {
-        self.members
-            .get(self.range_containing(slot)?.owner as usize)
+        self.member_at(self.range_containing(slot)?.owner)
     }
 
     /// Finds the range of a slot in O(log n); `None` for an unused database.
@@ -427,11 +431,7 @@ impl SlotTable {
 
     /// Owner of each slot as an index into [`Self::members`], or [`NO_OWNER`].
     pub fn owners(&self) -> Vec<u16> {
-        let mut owners = vec![NO_OWNER; self.all_slots_count()];
-        for range in &self.ranges {
-            owners[range.numbers()].fill(range.owner);
-        }
-        owners
+        self.per_slot(NO_OWNER, |range| range.owner)
     }
 
     /// Slots of the ranges that `is_selected` accepts.
@@ -520,15 +520,7 @@ impl SlotTable {
         // The in-sync members stay, so that they take over the slots of the lost nodes. The lost
         // voters may have removed some of them since, and the operator has accepted to lose such
         // changes.
-        self.set_ranges(
-            self.ranges
-                .iter()
-                .map(|range| SlotRange {
-                    decided_at: version,
-                    ..*range
-                })
-                .collect(),
-        );
+        self.edit_all(|range| range.decided_at = version);
         Ok(version)
     }
 

@@ -77,15 +77,10 @@ impl SlotTable {
     /// The slots that the gateway of a member cannot serve, because its paths to their owners are
     /// broken.
     pub(crate) fn slots_cut_off_from(&self, id: NodeId) -> SlotSet {
-        let mut slots = SlotSet::default();
-        for path in self
-            .broken_paths()
-            .into_iter()
-            .filter(|path| path.from.id == id)
-        {
-            slots = slots.union(&self.owned_slots(path.to.id));
-        }
-        slots
+        self.slots_where(|range| {
+            self.member_at(range.owner)
+                .is_some_and(|owner| self.is_path_broken(id, owner.id))
+        })
     }
 
     /// Whether the member has a gateway that cannot serve all slots for a broken path.

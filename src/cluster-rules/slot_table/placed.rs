@@ -3,8 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::entries::SlotEntry;
-use super::{ChangeError, Member, SlotTable};
+use super::{ChangeError, Member, SlotRange, SlotTable};
 use crate::id::NodeId;
 use crate::slot_placement::NO_OWNER;
 use crate::slot_set::SlotSet;
@@ -52,11 +51,7 @@ impl SlotTable {
 
     /// Target of each slot as an index into [`Self::members`], or [`NO_OWNER`].
     pub(crate) fn target_owners(&self) -> Vec<u16> {
-        let mut targets = vec![NO_OWNER; self.all_slots_count()];
-        for range in &self.ranges {
-            targets[range.numbers()].fill(range.target);
-        }
-        targets
+        self.per_slot(NO_OWNER, |range| range.target)
     }
 
     /// Slots whose target is not their owner.
@@ -86,12 +81,10 @@ impl SlotTable {
             .filter(|range| range.owner != range.target)
         {
             let source = self
-                .members
-                .get(usize::from(range.owner))
+                .member_at(range.owner)
                 .filter(|owner| owner.is_present());
             let target = self
-                .members
-                .get(usize::from(range.target))
+                .member_at(range.target)
                 .filter(|target| target.accepts_slots());
             let (Some(source), Some(target)) = (source, target) else {
                 continue;
@@ -117,17 +110,14 @@ impl SlotTable {
 
     /// Whether the owner with this index gets leases.
     pub(crate) fn is_served(&self, owner: u16) -> bool {
-        self.members
-            .get(usize::from(owner))
-            .is_some_and(Member::is_present)
+        self.member_at(owner).is_some_and(Member::is_present)
     }
 
     /// Whether a member with the keys of a slot is present, or may return. The slot must not start
     /// empty then (R13).
-    pub(crate) fn has_valid_copy(&self, slot: &SlotEntry) -> bool {
-        let holders = slot.in_sync.into_iter().chain([slot.owner]);
-        let mut holders = holders.filter_map(|index| self.members.get(usize::from(index)));
-        holders.any(|holder| holder.is_present() || holder.is_awaited())
+    pub(crate) fn has_valid_copy(&self, slot: &SlotRange) -> bool {
+        self.holders(slot)
+            .any(|holder| holder.is_present() || holder.is_awaited())
     }
 
     /// Executes [`Place`](super::TableChange::Place).
@@ -160,9 +150,9 @@ impl SlotTable {
 
     fn assigned_slots<'a>(
         &self,
-        slots: &'a mut [SlotEntry],
+        slots: &'a mut [SlotRange],
         assignment: &Assignment,
-    ) -> Result<&'a mut [SlotEntry], ChangeError> {
+    ) -> Result<&'a mut [SlotRange], ChangeError> {
         let assigned = slots.get_mut(usize::from(assignment.start)..=usize::from(assignment.end));
         assigned
             .filter(|_| usize::from(assignment.member) < self.members.len())

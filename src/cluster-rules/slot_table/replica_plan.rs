@@ -35,10 +35,9 @@ impl SlotTable {
     /// Computes the plan in O(slots). Once no slot has to move, new replicas avoid the members that
     /// are `out_of_memory`.
     pub fn replica_plan(&self, out_of_memory: &[NodeId], partners: Partners) -> ReplicaPlan<'_> {
-        let mut present = vec![NO_REPLICAS; self.all_slots_count()];
-        for range in &self.ranges {
-            present[range.numbers()].fill(self.without_stopped_copies(range).in_sync);
-        }
+        let mut present = self.per_slot(NO_REPLICAS, |range| {
+            self.without_stopped_copies(range).in_sync
+        });
 
         let owners = self.owners();
         let targets = self.target_owners();
@@ -122,7 +121,7 @@ impl SlotTable {
         range: &SlotRange,
         mut replicas: Replicas,
     ) -> Replicas {
-        let Some(owner) = self.members.get(usize::from(range.owner)) else {
+        let Some(owner) = self.member_at(range.owner) else {
             return replicas;
         };
         let is_cut = |to: &Member| {
@@ -133,7 +132,7 @@ impl SlotTable {
 
         for place in 0..REPLICAS_MAX {
             let planned = replicas[place];
-            if !self.members.get(usize::from(planned)).is_some_and(is_cut) {
+            if !self.member_at(planned).is_some_and(is_cut) {
                 continue;
             }
 

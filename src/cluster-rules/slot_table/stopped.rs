@@ -28,7 +28,7 @@ impl SlotTable {
     /// until the primary has compared it.
     pub(crate) fn awaits_comparison(&self, range: &SlotRange, replica: &Member) -> bool {
         let has_returned = |member: &Member| member.joined_at == range.decided_at;
-        let owner = self.members.get(usize::from(range.owner));
+        let owner = self.member_at(range.owner);
         range.decided_at != 0 && (has_returned(replica) || owner.is_some_and(has_returned))
     }
 }

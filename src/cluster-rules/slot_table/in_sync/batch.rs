@@ -44,14 +44,12 @@ impl Batch {
                 changes,
                 known,
             } if !self.in_sync.contains_key(&id) => {
-                self.in_sync.insert(
-                    id,
-                    InSyncProposal {
-                        incarnation,
-                        changes,
-                        known,
-                    },
-                );
+                let proposal = InSyncProposal {
+                    incarnation,
+                    changes,
+                    known,
+                };
+                self.in_sync.insert(id, proposal);
             }
             TableChange::HandOver {
                 id,
@@ -60,15 +58,13 @@ impl Batch {
                 slots,
                 known,
             } if !self.hand_overs.contains_key(&id) => {
-                self.hand_overs.insert(
-                    id,
-                    HandOverProposal {
-                        incarnation,
-                        to,
-                        slots,
-                        known,
-                    },
-                );
+                let proposal = HandOverProposal {
+                    incarnation,
+                    to,
+                    slots,
+                    known,
+                };
+                self.hand_overs.insert(id, proposal);
             }
             other => return Some(other),
         }
@@ -93,46 +89,23 @@ impl SlotTable {
     /// Succeeds if any proposal does.
     pub(crate) fn apply_batch(&mut self, batch: &Batch) -> Result<(), ChangeError> {
         let mut result = Err(ChangeError::NoChange);
-        for (
-            &id,
-            InSyncProposal {
-                incarnation,
-                changes,
-                known,
-            },
-        ) in &batch.in_sync
-        {
-            result = result.or(self.set_in_sync(
-                NodeProcess {
-                    id,
-                    incarnation: *incarnation,
-                },
-                changes,
-                *known,
-            ));
+        for (&id, proposal) in &batch.in_sync {
+            let primary = NodeProcess {
+                id,
+                incarnation: proposal.incarnation,
+            };
+            result = result.or(self.set_in_sync(primary, &proposal.changes, proposal.known));
         }
 
         // These come last. An outdated proposal of a new owner would otherwise count as a part of
         // the same decision.
-        for (
-            &id,
-            HandOverProposal {
-                incarnation,
-                to,
-                slots,
-                known,
-            },
-        ) in &batch.hand_overs
-        {
-            result = result.or(self.hand_over(
-                NodeProcess {
-                    id,
-                    incarnation: *incarnation,
-                },
-                *to,
-                slots,
-                *known,
-            ));
+        for (&id, proposal) in &batch.hand_overs {
+            let primary = NodeProcess {
+                id,
+                incarnation: proposal.incarnation,
+            };
+            let outcome = self.hand_over(primary, proposal.to, &proposal.slots, proposal.known);
+            result = result.or(outcome);
         }
 
         result

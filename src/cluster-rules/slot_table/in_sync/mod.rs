@@ -17,7 +17,6 @@ pub(super) mod batch;
 
 use serde::{Deserialize, Serialize};
 
-use super::entries::SlotEntry;
 use super::validate::InvalidTable;
 use super::{ChangeError, Member, SlotRange, SlotTable};
 use crate::id::{NodeId, NodeProcess};
@@ -71,7 +70,14 @@ impl SlotTable {
         range
             .in_sync
             .into_iter()
-            .filter_map(|index| self.members.get(usize::from(index)))
+            .filter_map(|index| self.member_at(index))
+    }
+
+    /// The members with all keys of a range, whether they run or not: its in-sync members and its
+    /// owner.
+    pub(crate) fn holders(&self, range: &SlotRange) -> impl Iterator<Item = &Member> {
+        self.in_sync_members(range)
+            .chain(self.member_at(range.owner))
     }
 
     /// Slots of which a member has all acknowledged writes, and which it does not own.
@@ -156,15 +162,11 @@ impl SlotTable {
                     return false;
                 }
 
-                let mut slot = SlotEntry {
-                    decided_at,
-                    ..SlotEntry::from(&*range)
-                };
+                range.decided_at = decided_at;
                 match replica.joins {
-                    true => slot.add_replica(index as u16),
-                    false => slot.remove_replica(index, decided_at),
+                    true => range.add_replica(index as u16),
+                    false => range.remove_replica(index, decided_at),
                 }
-                *range = slot.to_range(range.start, range.end);
                 true
             };
 
@@ -196,9 +198,7 @@ impl SlotTable {
             {
                 return false;
             }
-            let slot =
-                SlotEntry::from(&*range).handed_to(successor, self.replicas > 0, self.version + 1);
-            *range = slot.to_range(range.start, range.end);
+            *range = range.handed_to(successor, self.replicas > 0, self.version + 1);
             true
         };
 
