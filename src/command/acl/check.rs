@@ -238,14 +238,8 @@ fn deny(
                 )),
             )
         }
-        DenialReason::Key => (
-            &args[at],
-            Error::Fixed("NOPERM No permissions to access a key"),
-        ),
-        DenialReason::Channel => (
-            &args[at],
-            Error::Fixed("NOPERM No permissions to access a channel"),
-        ),
+        DenialReason::Key => (&args[at], Error::NoPermissionKey),
+        DenialReason::Channel => (&args[at], Error::NoPermissionChannel),
         _ => (
             command.full_name.as_bytes(),
             Error::no_permission_for_command(name, &command.full_name),

@@ -23,7 +23,6 @@ use larder_store::value::hash::Hash;
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("object", SUBCOMMANDS)
     .group(CommandGroup::Generic)
     .since("2.2.3")
-    .complexity("Depends on the subcommand.")
     .summary("Shows how a value is stored and used.")
     .finish()];
 

@@ -20,7 +20,6 @@ use larder_store::value::stream::{self, Stream, StreamMeta};
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("xgroup", SUBCOMMANDS)
     .group(CommandGroup::Stream)
     .since("5.0.0")
-    .complexity("Depends on the subcommand.")
     .summary("Manages the consumer groups of a stream.")
     .finish()];
 

@@ -22,7 +22,6 @@ use larder_store::value::stream::{
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("xinfo", SUBCOMMANDS)
     .group(CommandGroup::Stream)
     .since("5.0.0")
-    .complexity("Depends on the subcommand.")
     .summary("Shows details of streams and their consumer groups.")
     .finish()];
 
