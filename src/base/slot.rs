@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use crc::{CRC_16_XMODEM, Crc, Table};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::DATABASES_MAX;
@@ -180,37 +181,10 @@ fn crc_step<const BYTES: usize>(crc: u16, bytes: &[u8; BYTES]) -> u16 {
 }
 
 /// `TABLES[n][b]` is the CRC of byte `b` followed by `n` zero bytes.
-static TABLES: [[u16; 256]; 8] = build_tables();
-
-const fn build_tables() -> [[u16; 256]; 8] {
-    let mut tables = [[0u16; 256]; 8];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut crc = (byte as u16) << 8;
-        let mut bit = 0;
-        while bit < 8 {
-            crc = if crc & 0x8000 != 0 {
-                (crc << 1) ^ 0x1021
-            } else {
-                crc << 1
-            };
-            bit += 1;
-        }
-        tables[0][byte] = crc;
-        byte += 1;
-    }
-    let mut level = 1;
-    while level < tables.len() {
-        let mut byte = 0;
-        while byte < 256 {
-            let before = tables[level - 1][byte];
-            tables[level][byte] = (before << 8) ^ tables[0][(before >> 8) as usize];
-            byte += 1;
-        }
-        level += 1;
-    }
-    tables
-}
+static TABLES: [[u16; 256]; 8] = *Crc::<u16, Table<16>>::new(&CRC_16_XMODEM)
+    .table()
+    .first_chunk()
+    .expect("there are sixteen tables");
 
 #[cfg(test)]
 mod tests {

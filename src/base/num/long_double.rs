@@ -127,6 +127,7 @@ fn with_bounded_digits(text: &str) -> Cow<'_, str> {
 }
 
 /// Hexadecimal digits before rounding: `mantissa × 2^exponent`.
+#[derive(Default)]
 pub struct HexDigits {
     pub mantissa: u128,
     pub exponent: i64,
@@ -139,12 +140,7 @@ pub struct HexDigits {
 /// Reads the hexadecimal digits at the start of `text`, with an optional point. `None` if there is
 /// no digit.
 pub fn read_hex_digits(text: &[u8]) -> Option<HexDigits> {
-    let mut read = HexDigits {
-        mantissa: 0,
-        exponent: 0,
-        is_inexact: false,
-        length: 0,
-    };
+    let mut read = HexDigits::default();
     let mut after_point = false;
     let mut has_digit = false;
     for &byte in text {

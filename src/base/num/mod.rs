@@ -22,22 +22,11 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
         [b'-', rest @ ..] => (true, rest),
         rest => (false, rest),
     };
-    if digits.is_empty() || text.len() > INTEGER_TEXT_MAX {
-        return None;
-    }
-    if digits[0] == b'0' {
-        return (text.len() == 1).then_some(0);
-    }
-    let mut magnitude = 0u64;
-    for &byte in digits {
-        let digit = byte.wrapping_sub(b'0');
-        if digit > 9 {
-            return None;
-        }
-        magnitude = magnitude.checked_mul(10)?.checked_add(u64::from(digit))?;
-    }
+    let magnitude = parse_u64(digits)?;
     if negative {
+        // Redis has no `-0`.
         0i64.checked_sub_unsigned(magnitude)
+            .filter(|&value| value != 0)
     } else {
         i64::try_from(magnitude).ok()
     }
@@ -45,6 +34,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
 
 /// Parses a decimal `u64` by the rules of [`parse_i64`], without a sign. SCAN cursors have this
 /// format.
+#[inline]
 pub fn parse_u64(text: &[u8]) -> Option<u64> {
     if text == b"0" {
         return Some(0);
@@ -112,25 +102,16 @@ impl IntegerText {
 }
 
 /// A stack buffer for the text of one double.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct DoubleText {
     bytes: [u8; DOUBLE_BUFFER],
     len: usize,
 }
 
-impl Default for DoubleText {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl DoubleText {
     /// Creates an empty buffer.
     pub fn new() -> Self {
-        Self {
-            bytes: [0; DOUBLE_BUFFER],
-            len: 0,
-        }
+        Self::default()
     }
 
     /// Formats `value` as Redis 7.4 replies it. Integers have no decimal point. Other values use

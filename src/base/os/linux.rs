@@ -3,7 +3,7 @@
 
 use std::fs::{File, read_to_string};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use rustix::fs::{Advice, fadvise};
@@ -84,46 +84,31 @@ impl OperatingSystem for Linux {
 /// `membership` is the path of `/proc/self/cgroup`, `mount` that of the cgroup file systems.
 fn cgroup_limit_bytes(membership: &Path, mount: &Path) -> Option<u64> {
     let text = read_to_string(membership).ok()?;
-    let mut tightest: Option<u64> = None;
-    for line in text.lines() {
-        let mut fields = line.splitn(3, ':');
-        let (Some(_), Some(controllers), Some(path)) =
-            (fields.next(), fields.next(), fields.next())
-        else {
-            continue;
-        };
-        let (root, file) = if controllers.is_empty() {
-            (mount.to_path_buf(), "memory.max")
+    let limit_of = |line: &str| {
+        let (_, rest) = line.split_once(':')?;
+        let (controllers, path) = rest.split_once(':')?;
+        if controllers.is_empty() {
+            limit_on_path(mount, path, "memory.max")
         } else if controllers.split(',').any(|name| name == "memory") {
-            (mount.join("memory"), "memory.limit_in_bytes")
+            limit_on_path(&mount.join("memory"), path, "memory.limit_in_bytes")
         } else {
-            continue;
-        };
-        if let Some(limit) = limit_on_path(&root, path, file) {
-            tightest = Some(tightest.map_or(limit, |known| known.min(limit)));
+            None
         }
-    }
-    tightest
+    };
+    text.lines().filter_map(limit_of).min()
 }
 
 /// The smallest limit in `file`, from the cgroup at `path` up to the root.
 /// Inside a container, `path` may name host directories that are not mounted; then only the root's
 /// file is read.
 fn limit_on_path(root: &Path, path: &str, file: &str) -> Option<u64> {
-    let mut directory = PathBuf::from(path.trim_start_matches('/'));
-    let mut tightest: Option<u64> = None;
-    loop {
-        let limit = read_to_string(root.join(&directory).join(file))
-            .ok()
-            .and_then(|text| text.trim().parse::<u64>().ok())
-            .filter(|&bytes| bytes < UNLIMITED_BYTES);
-        if let Some(limit) = limit {
-            tightest = Some(tightest.map_or(limit, |known| known.min(limit)));
-        }
-        if !directory.pop() {
-            return tightest;
-        }
-    }
+    let limit_of = |directory: &Path| {
+        let text = read_to_string(root.join(directory).join(file)).ok()?;
+        let bytes: u64 = text.trim().parse().ok()?;
+        (bytes < UNLIMITED_BYTES).then_some(bytes)
+    };
+    let cgroup = Path::new(path.trim_start_matches('/'));
+    cgroup.ancestors().filter_map(limit_of).min()
 }
 
 /// A size in the status of this process.

@@ -72,20 +72,10 @@ impl RuleStats {
         }
     }
 
-    /// Reads that have found their key.
-    pub(crate) fn hits(&self) -> u64 {
-        self.reads
-            .iter()
-            .map(|reads| reads.hits.load(Ordering::Relaxed))
-            .sum()
-    }
-
-    /// Reads that have not found their key.
-    pub(crate) fn misses(&self) -> u64 {
-        self.reads
-            .iter()
-            .map(|reads| reads.misses.load(Ordering::Relaxed))
-            .sum()
+    /// The sum of a count of reads over all threads.
+    fn sum_reads(&self, count: impl Fn(&Reads) -> &AtomicU64) -> u64 {
+        let load = |reads| count(reads).load(Ordering::Relaxed);
+        self.reads.iter().map(load).sum()
     }
 
     /// Counts a wait for a fill that has ended. `timed_out_ms` is its length if it has ended
@@ -114,8 +104,8 @@ impl RuleStats {
     /// All counts since the rule was created.
     pub fn counts(&self) -> RuleCounts {
         RuleCounts {
-            hits: self.hits(),
-            misses: self.misses(),
+            hits: self.sum_reads(|reads| &reads.hits),
+            misses: self.sum_reads(|reads| &reads.misses),
             fills: self.fills.get(),
             waits: self.waits.get(),
             wait_timeouts: self.wait_timeouts.get(),
