@@ -17,7 +17,7 @@
 
 use std::ops::Range;
 
-use crate::attributes::{self, ATTRIBUTES_BYTES_MAX, Attributes};
+use crate::attributes::{self, ATTRIBUTES_BYTES_MAX, Attributes, AttributesBuf};
 use crate::memory::arena::CELL_BYTES_MAX;
 use crate::value::PackedEncoding;
 use larder_base::text::same_bytes;
@@ -148,6 +148,34 @@ pub struct Metadata<'a> {
     pub attributes: Attributes<'a>,
 }
 
+/// [`Metadata`] with its own copy of the attributes, so that it outlasts a change of its entry.
+#[derive(Debug)]
+pub(crate) struct MetadataBuf {
+    pub(crate) expires_at_ms: Option<u64>,
+    raw: bool,
+    pub(crate) attributes: AttributesBuf,
+}
+
+impl From<Metadata<'_>> for MetadataBuf {
+    fn from(metadata: Metadata<'_>) -> Self {
+        Self {
+            expires_at_ms: metadata.expires_at_ms,
+            raw: metadata.raw,
+            attributes: metadata.attributes.into(),
+        }
+    }
+}
+
+impl MetadataBuf {
+    pub(crate) fn as_metadata(&self) -> Metadata<'_> {
+        Metadata {
+            expires_at_ms: self.expires_at_ms,
+            raw: self.raw,
+            attributes: self.attributes.as_attributes(),
+        }
+    }
+}
+
 /// The contents that [`write()`] stores in a cell.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryContent<'a> {
@@ -162,17 +190,12 @@ impl EntryContent<'_> {
     /// Size of the entry.
     #[inline]
     pub fn bytes(&self, origin_ms: u64) -> usize {
-        let Metadata {
-            expires_at_ms,
-            attributes,
-            ..
-        } = self.metadata;
-        let expiry_size = expiry_bytes(encode_expiry(expires_at_ms, origin_ms).0);
+        let expiry_size = expiry_bytes(encode_expiry(self.metadata.expires_at_ms, origin_ms).0);
         HEADER_BYTES
             + expiry_size
             + self.key.len()
             + self.payload.len()
-            + attributes_bytes(attributes)
+            + attributes_bytes(self.metadata.attributes)
     }
 }
 

@@ -109,18 +109,12 @@ impl EntryTable {
     /// Adds a new cell to the index. If that fails, the cell is freed.
     #[inline]
     pub(crate) fn link(&mut self, hashed: KeyHash, handle: Handle) -> Result<(), ArenaFull> {
-        let Self {
-            index,
-            arena,
-            objects,
-            shard_map,
-            ..
-        } = self;
-        let linked = index.insert(hashed, handle, |other| {
-            shard_map.hash(key_in(arena, objects, other))
+        let linked = self.index.insert(hashed, handle, |other| {
+            self.shard_map
+                .hash(key_in(&self.arena, &self.objects, other))
         });
         if linked.is_err() {
-            arena.free(handle);
+            self.arena.free(handle);
         }
         linked
     }
@@ -150,11 +144,7 @@ impl EntryTable {
             }
             EntryKind::Inline | EntryKind::Compressed => ValueType::String,
             EntryKind::Packed => entry::packed(cell).0.value_type(),
-            EntryKind::Object => self
-                .objects
-                .existing(entry::object_number(cell))
-                .value
-                .value_type(),
+            EntryKind::Object => self.objects.of_entry(cell).value.value_type(),
         }
     }
 
@@ -197,7 +187,7 @@ impl EntryTable {
                 let (encoding, bytes) = entry::packed(cell);
                 Some(ValueRef::from_packed(encoding, bytes))
             }
-            EntryKind::Object => match &self.objects.existing(entry::object_number(cell)).value {
+            EntryKind::Object => match &self.objects.of_entry(cell).value {
                 Value::Str(_) => None,
                 value => Some(value.as_ref()),
             },

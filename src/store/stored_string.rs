@@ -59,7 +59,7 @@ impl<'a> StoredString<'a> {
                 let value = compressed_values.get(entry::payload(cell), objects);
                 (!value.is_hash).then_some(Self::Compressed(value))
             }
-            EntryKind::Object => match &objects.existing(entry::object_number(cell)).value {
+            EntryKind::Object => match &objects.of_entry(cell).value {
                 Value::Str(bytes) => Some(Self::Shared(bytes)),
                 _ => None,
             },

@@ -12,6 +12,7 @@
 //! An edit leaves a hash or the new elements of a list plain and flags the entry as `raw`, because
 //! more edits usually follow. A later sweep compresses them.
 
+use super::put::Put;
 use super::{Db, Found};
 use crate::entry::{self, EntryKind, Metadata};
 use crate::expiry::hash_fields::next_field_expiry_ms;
@@ -38,20 +39,12 @@ pub struct EditOutcome<R> {
 impl<R> EditOutcome<R> {
     /// The edit changed the value.
     pub fn changed(result: R) -> Self {
-        Self {
-            result,
-            changed: true,
-            preserves_watches: false,
-        }
+        Self::changed_if(true, result)
     }
 
     /// The edit did not change the value.
     pub fn unchanged(result: R) -> Self {
-        Self {
-            result,
-            changed: false,
-            preserves_watches: false,
-        }
+        Self::changed_if(false, result)
     }
 
     /// The edit changed the value if `changed` is true.
@@ -113,12 +106,7 @@ impl Db {
                 let (encoding, bytes) = entry::packed(cell);
                 Value::from_packed(encoding, bytes.to_vec())
             }
-            EntryKind::Object => self
-                .table
-                .objects
-                .existing(entry::object_number(cell))
-                .value
-                .clone(),
+            EntryKind::Object => self.table.objects.of_entry(cell).value.clone(),
         })
     }
 
@@ -180,13 +168,8 @@ impl Db {
             raw: T::TYPE == ValueType::List,
             ..Metadata::default()
         };
-        self.put_collection(
-            key,
-            None,
-            value.into_value(),
-            metadata,
-            self.write_at(now_ms),
-        )?;
+        let put = Put::new(key, None, metadata, self.write_at(now_ms));
+        self.put_collection(&put, value.into_value())?;
         Ok((edited.result, KeyOutcome::Created))
     }
 
@@ -256,13 +239,8 @@ impl Db {
             raw,
             ..Metadata::default()
         };
-        self.put_collection(
-            key,
-            Some(found),
-            value.into_value(),
-            metadata,
-            self.write_at(now_ms),
-        )?;
+        let put = Put::new(key, Some(found), metadata, self.write_at(now_ms));
+        self.put_collection(&put, value.into_value())?;
         Ok((edited.result, KeyOutcome::Changed))
     }
 

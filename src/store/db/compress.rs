@@ -6,17 +6,15 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::collections::SCRATCH_MAX_BYTES;
-use super::put::{NewValue, Write, stored_key};
+use super::put::{NewValue, Put, Write};
 use super::{Db, Found};
-use crate::attributes::AttributesBuf;
 use crate::compression::codec::{BLOCK_BYTES_MAX, ZstdBlock};
 use crate::compression::compressor::PLAIN_BYTES_MIN;
 use crate::compression::values::{CountedValue, DetachedValue, Head, INLINE_CONTENT_MAX};
-use crate::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata};
+use crate::entry::{self, EntryKind, INLINE_KEY_MAX, MetadataBuf};
 use crate::entry_table::Belongings;
 use crate::key::Key;
 use crate::memory::arena::{ArenaFull, Handle};
-use crate::memory::object::Object;
 use crate::observe::change::Cause;
 use crate::value::Value;
 use crate::value::compressed::{CompressedTotals, RATIO_MAX};
@@ -29,46 +27,33 @@ pub(crate) struct NewCompressedValue {
     pub(crate) is_hash: bool,
 }
 
-/// A head with its content. The observers of its write may expand it, so the database has counted
-/// it before.
-struct CountedPayload<'a> {
-    payload: &'a [u8],
-    share: CountedValue,
-}
-
 impl Db {
     /// Stores a string compressed; `None`, without a change, if it is to stay plain.
     #[inline(never)]
     pub(super) fn put_compressed(
         &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
+        put: &Put<'_>,
         plain: &[u8],
-        metadata: Metadata<'_>,
-        write: Write,
     ) -> Option<Result<(), ArenaFull>> {
-        let block = self.compress_new(key, plain, metadata.raw)?;
+        let block = self.compress_new(put.key, plain, put.metadata.raw)?;
         let compressed = NewCompressedValue {
             block,
             plain_bytes: plain.len(),
             is_hash: false,
         };
-        Some(self.store_compressed(key, found, compressed, metadata, write))
+        Some(self.store_compressed(put, compressed))
     }
 
     /// As [`Self::put_compressed`], for a hash.
     #[inline(never)]
     pub(super) fn put_compressed_hash(
         &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
+        put: &Put<'_>,
         hash: HashRef<'_>,
-        metadata: Metadata<'_>,
-        write: Write,
     ) -> Option<Result<(), ArenaFull>> {
         let mut flat = std::mem::take(&mut self.scratch);
         let block = if hash.flatten(BLOCK_BYTES_MAX, &mut flat) {
-            self.compress_new(key, &flat, false)
+            self.compress_new(put.key, &flat, false)
         } else {
             None
         };
@@ -82,7 +67,7 @@ impl Db {
             plain_bytes,
             is_hash: true,
         };
-        Some(self.store_compressed(key, found, compressed, metadata, write))
+        Some(self.store_compressed(put, compressed))
     }
 
     /// Counts the write of a value, and compresses it unless it is to stay plain.
@@ -113,30 +98,15 @@ impl Db {
         plain: &[u8],
         now_ms: u64,
     ) -> bool {
-        let Metadata {
-            expires_at_ms,
-            raw,
-            attributes,
-        } = self.metadata(found);
-        let attributes = AttributesBuf::from(attributes);
-        let metadata = Metadata {
-            expires_at_ms,
-            raw,
-            attributes: attributes.as_attributes(),
-        };
-        matches!(
-            self.put_compressed(key, Some(found), plain, metadata, self.write_at(now_ms)),
-            Some(Ok(()))
-        )
+        let kept = MetadataBuf::from(self.metadata(found));
+        let put = Put::new(key, Some(found), kept.as_metadata(), self.write_at(now_ms));
+        matches!(self.put_compressed(&put, plain), Some(Ok(())))
     }
 
     fn store_compressed(
         &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
+        put: &Put<'_>,
         compressed: NewCompressedValue,
-        metadata: Metadata<'_>,
-        write: Write,
     ) -> Result<(), ArenaFull> {
         let NewCompressedValue {
             mut block,
@@ -161,13 +131,7 @@ impl Db {
             .compressed_values
             .add(dictionary, CompressedTotals::of(payload));
 
-        self.store_payload(
-            key,
-            found,
-            CountedPayload { payload, share },
-            metadata,
-            write,
-        )
+        self.store_payload(put, payload, share)
     }
 
     /// The form in which a key takes a compressed value from elsewhere; `None` if that is damaged.
@@ -188,11 +152,8 @@ impl Db {
     /// Stores a compressed value of a restart file or of another node as it is.
     pub(super) fn put_detached(
         &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
+        put: &Put<'_>,
         value: &DetachedValue<'_>,
-        metadata: Metadata<'_>,
-        write: Write,
     ) -> Result<(), ArenaFull> {
         let mut payload = SmallVec::<[u8; 256]>::from_slice(&value.head.encode());
         payload.extend_from_slice(value.content);
@@ -200,63 +161,40 @@ impl Db {
             .table
             .compressed_values
             .add(value.dictionary, CompressedTotals::of(&payload));
-        self.store_payload(
-            key,
-            found,
-            CountedPayload {
-                payload: &payload,
-                share,
-            },
-            metadata,
-            write,
-        )
+        self.store_payload(put, &payload, share)
     }
 
+    /// Stores a head with its content. The observers of the write may expand it, so the database
+    /// has counted it before, as `share`.
     fn store_payload(
         &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
-        counted: CountedPayload<'_>,
-        metadata: Metadata<'_>,
-        write: Write,
+        put: &Put<'_>,
+        payload: &[u8],
+        share: CountedValue,
     ) -> Result<(), ArenaFull> {
-        let CountedPayload { mut payload, share } = counted;
         let (head, block) = Head::decode(payload);
         // A value counts as at least its plain length divided by `RATIO_MAX`. Only an object can be
         // charged for bytes that it does not hold, so a shorter value needs one.
         let spare_bytes = (head.plain_bytes / RATIO_MAX).saturating_sub(payload.len());
-        let own_key = (key.bytes.len() > INLINE_KEY_MAX).then(|| key.bytes.into());
+        let is_key_long = put.key.bytes.len() > INLINE_KEY_MAX;
 
         let mut object = None;
         let reference;
-        if block.len() > INLINE_CONTENT_MAX || own_key.is_some() || spare_bytes > 0 {
+        let mut payload = payload;
+        if block.len() > INLINE_CONTENT_MAX || is_key_long || spare_bytes > 0 {
             let value = Value::Str(Bytes::copy_from_slice(block));
-            let number = self.table.objects.insert(Object {
-                key: own_key,
-                value,
-                spare_bytes,
-            });
+            let number = self.table.objects.insert(put.object(value, spare_bytes));
             self.has_changed = true;
             object = Some(number);
-            reference = [
-                &Head {
-                    is_object: true,
-                    ..head
-                }
-                .encode()[..],
-                &number.to_le_bytes(),
-            ]
-            .concat();
+            let head = Head {
+                is_object: true,
+                ..head
+            };
+            reference = [&head.encode()[..], &number.to_le_bytes()].concat();
             payload = &reference;
         }
 
-        let content = EntryContent {
-            kind: EntryKind::Compressed,
-            key: stored_key(key),
-            payload,
-            metadata,
-        };
-        let result = self.replace_value(key, found, &content, write);
+        let result = self.replace_value(put, EntryKind::Compressed, payload);
         // After an error, no entry refers to the compressed value, and an old entry is as it was.
         if result.is_err() {
             self.table.release(Belongings {
@@ -267,36 +205,18 @@ impl Db {
         result
     }
 
-    /// Calls `put` with copies of an entry's key and metadata.
+    /// Calls `store` with copies of an entry's key and metadata, for a change of its form.
     fn convert(
         &mut self,
         handle: Handle,
-        put: impl FnOnce(&mut Self, &Key<'_>, Option<Found>, Metadata<'_>) -> Result<(), ArenaFull>,
+        store: impl FnOnce(&mut Self, Put<'_>) -> Result<(), ArenaFull>,
     ) -> Result<(), ArenaFull> {
         let name = SmallVec::<[u8; INLINE_KEY_MAX + 1]>::from_slice(self.table.key(handle));
-        let Metadata {
-            expires_at_ms,
-            raw,
-            attributes,
-        } = self.table.metadata(handle);
-        let copied = (!attributes.is_empty()).then(|| AttributesBuf::from(attributes));
-        let attributes = copied
-            .as_ref()
-            .map(AttributesBuf::as_attributes)
-            .unwrap_or_default();
+        let kept = MetadataBuf::from(self.table.metadata(handle));
 
         let key = self.table.shard_map.key(&name);
-        let found = self.found(handle);
-        put(
-            self,
-            &key,
-            Some(found),
-            Metadata {
-                expires_at_ms,
-                raw,
-                attributes,
-            },
-        )
+        let found = Some(self.found(handle));
+        store(self, Put::new(&key, found, kept.as_metadata(), Write::Form))
     }
 
     /// Replaces an entry's value with its compressed form. No observer sees that.
@@ -305,9 +225,7 @@ impl Db {
         handle: Handle,
         compressed: NewCompressedValue,
     ) -> Result<(), ArenaFull> {
-        self.convert(handle, |db, key, found, metadata| {
-            db.store_compressed(key, found, compressed, metadata, Write::Form)
-        })
+        self.convert(handle, |db, put| db.store_compressed(&put, compressed))
     }
 
     /// Replaces an entry's compressed value with its string. No observer sees that.
@@ -317,8 +235,9 @@ impl Db {
         plain: &[u8],
         raw: bool,
     ) -> Result<(), ArenaFull> {
-        self.convert(handle, |db, key, found, metadata| {
-            db.put_plain(key, found, plain, Metadata { raw, ..metadata }, Write::Form)
+        self.convert(handle, |db, mut put| {
+            put.metadata.raw = raw;
+            db.put_plain(&put, plain)
         })
     }
 
@@ -328,9 +247,7 @@ impl Db {
         handle: Handle,
         value: Value,
     ) -> Result<(), ArenaFull> {
-        self.convert(handle, |db, key, found, metadata| {
-            db.put_plain_collection(key, found, value, metadata, Write::Form)
-        })
+        self.convert(handle, |db, put| db.put_plain_collection(&put, value))
     }
 
     /// About the memory that an entry's value would add if it were plain; `None` if the entry is

@@ -236,17 +236,8 @@ impl Db {
 
     /// Bytes of free cells: resident memory that new entries fill first.
     pub fn reusable_bytes(&self) -> usize {
-        let in_index = self
-            .table
-            .index
-            .reusable_bytes()
-            .saturating_sub(INDEX_SLACK_BYTES);
-        in_index
-            + self
-                .table
-                .arena
-                .touched_bytes()
-                .saturating_sub(self.table.arena.live_bytes())
+        let in_index = self.table.index.arena.free_bytes();
+        in_index.saturating_sub(INDEX_SLACK_BYTES) + self.table.arena.free_bytes()
     }
 
     /// Bytes of the entries that this node may evict, if its policy evicts at all.

@@ -33,53 +33,32 @@ impl Db {
     /// The fill leases, for changes.
     #[inline]
     pub fn fill_leases(&mut self) -> FillRegistry<'_> {
-        let Self {
-            observers,
-            table,
-            has_changed,
-            ..
-        } = self;
         FillRegistry {
-            observers,
-            shard_map: &table.shard_map,
-            has_changed,
+            observers: &mut self.observers,
+            shard_map: &self.table.shard_map,
+            has_changed: &mut self.has_changed,
         }
     }
 
     /// Encodes entries for another node.
     pub(crate) fn encoder(&mut self) -> EntryEncoder<'_> {
-        let Self {
-            table,
-            eviction,
-            has_changed,
-            ..
-        } = self;
         EntryEncoder {
-            table,
-            eviction,
-            has_changed,
+            table: &mut self.table,
+            eviction: &mut self.eviction,
+            has_changed: &mut self.has_changed,
         }
     }
 
     /// Writes to the replication log; `None` if no other node replicates a slot.
     #[inline]
     pub(crate) fn log_writer(&mut self) -> Option<LogWriter<'_>> {
-        let Self {
-            observers,
-            table,
-            eviction,
-            has_changed,
-            ..
-        } = self;
+        let log = self.observers.log_mut()?;
         let encoder = EntryEncoder {
-            table,
-            eviction,
-            has_changed,
+            table: &mut self.table,
+            eviction: &mut self.eviction,
+            has_changed: &mut self.has_changed,
         };
-        Some(LogWriter {
-            log: observers.log_mut()?,
-            encoder,
-        })
+        Some(LogWriter { log, encoder })
     }
 
     /// The journals, which are created if there are none, with a bound that fits the present data.

@@ -56,6 +56,59 @@ impl Write {
     }
 }
 
+/// All that a write of a whole entry needs besides the value.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Put<'a> {
+    pub(super) key: &'a Key<'a>,
+    /// The entry that is replaced.
+    found: Option<Found>,
+    pub(super) metadata: Metadata<'a>,
+    write: Write,
+}
+
+impl<'a> Put<'a> {
+    #[inline(always)]
+    pub(super) fn new(
+        key: &'a Key<'a>,
+        found: Option<Found>,
+        metadata: Metadata<'a>,
+        write: Write,
+    ) -> Self {
+        Self {
+            key,
+            found,
+            metadata,
+            write,
+        }
+    }
+
+    /// The entry with this payload. Its key is empty if that is so long that the object holds it.
+    #[inline(always)]
+    fn content(&self, kind: EntryKind, payload: &'a [u8]) -> EntryContent<'a> {
+        let key = self.key.bytes;
+        EntryContent {
+            kind,
+            key: if key.len() <= INLINE_KEY_MAX {
+                key
+            } else {
+                &[]
+            },
+            payload,
+            metadata: self.metadata,
+        }
+    }
+
+    /// The object for a value, which holds the key if the entry cannot.
+    pub(super) fn object(&self, value: Value, spare_bytes: usize) -> Object {
+        let key = self.key.bytes;
+        Object {
+            key: (key.len() > INLINE_KEY_MAX).then(|| key.into()),
+            value,
+            spare_bytes,
+        }
+    }
+}
+
 /// A value to be stored.
 #[derive(Debug)]
 pub enum NewValue<'a> {
@@ -96,31 +149,23 @@ impl Db {
         metadata: Metadata<'_>,
         now_ms: u64,
     ) -> Result<(), ArenaFull> {
-        self.put_value(key, found, value, metadata, self.write_at(now_ms))
+        let put = Put::new(key, found, metadata, self.write_at(now_ms));
+        self.put_value(&put, value)
     }
 
     #[inline]
-    fn put_value(
-        &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
-        value: NewValue<'_>,
-        metadata: Metadata<'_>,
-        write: Write,
-    ) -> Result<(), ArenaFull> {
+    fn put_value(&mut self, put: &Put<'_>, value: NewValue<'_>) -> Result<(), ArenaFull> {
         match value {
-            NewValue::String(bytes) => self.put_string(key, found, &bytes, metadata, write),
+            NewValue::String(bytes) => self.put_string(put, &bytes),
             NewValue::Decoded(Value::Str(bytes)) if bytes.len() <= CELL_BYTES_MAX => {
-                self.put_string(key, found, &bytes, metadata, write)
+                self.put_string(put, &bytes)
             }
-            NewValue::Decoded(Value::Str(bytes)) => {
-                match self.put_compressed(key, found, &bytes, metadata, write) {
-                    Some(result) => result,
-                    None => self.put_object(key, found, Value::Str(bytes), metadata, write),
-                }
-            }
-            NewValue::Decoded(value) => self.put_collection(key, found, value, metadata, write),
-            NewValue::Compressed(value) => self.put_detached(key, found, &value, metadata, write),
+            NewValue::Decoded(Value::Str(bytes)) => match self.put_compressed(put, &bytes) {
+                Some(result) => result,
+                None => self.put_object(put, Value::Str(bytes)),
+            },
+            NewValue::Decoded(value) => self.put_collection(put, value),
+            NewValue::Compressed(value) => self.put_detached(put, &value),
         }
     }
 
@@ -225,13 +270,8 @@ impl Db {
         if expiry == ExpiryUpdate::Keep
             && found.is_some_and(|found| entry::has_attributes(self.table.arena.cell(found.handle)))
         {
-            return self.put_edited(
-                key,
-                found,
-                NewValue::String(new.bytes.into()),
-                new.raw,
-                write,
-            );
+            let value = NewValue::String(new.bytes.into());
+            return self.put_edited(key, found, value, new.raw, write);
         }
 
         let expires_at_ms = expiry.resolve(|| self.expires_at_ms(found?));
@@ -240,7 +280,7 @@ impl Db {
             raw: new.raw,
             ..Metadata::default()
         };
-        self.put_string(key, found, new.bytes, metadata, write)
+        self.put_string(&Put::new(key, found, metadata, write), new.bytes)
     }
 
     /// As [`Db::put`], for a value whose metadata follows from `expiry`.
@@ -281,7 +321,7 @@ impl Db {
             raw,
             attributes: kept.as_attributes(),
         };
-        self.put_value(key, found, value, metadata, write)
+        self.put_value(&Put::new(key, found, metadata, write), value)
     }
 
     /// Sets or removes the expiration of an entry. The stale window goes with the expiration.
@@ -307,93 +347,57 @@ impl Db {
             raw: entry::is_raw(cell),
             attributes,
         };
-        let content = EntryContent {
-            kind: entry::kind(cell),
-            key: stored_key(key),
-            payload: &scratch,
-            metadata,
-        };
+        let put = Put::new(key, Some(found), metadata, Write::Expiry);
+        let content = put.content(entry::kind(cell), &scratch);
 
         let result = if content.bytes(self.table.expiry_origin_ms) <= CELL_BYTES_MAX {
             self.write_entry(key, Some(found), &content, Write::Expiry)
         } else {
             // Only a plain string can fill a cell. Its move into an object is no access.
-            let value = Value::Str(Bytes::copy_from_slice(&scratch));
-            self.write_object(key, value, metadata, |db, content| {
-                db.write_entry(key, Some(found), content, Write::Expiry)
-            })
+            self.put_object(&put, Value::Str(Bytes::copy_from_slice(&scratch)))
         };
         self.scratch = scratch;
         result
     }
 
     #[inline(always)]
-    fn put_string(
-        &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
-        bytes: &[u8],
-        metadata: Metadata<'_>,
-        write: Write,
-    ) -> Result<(), ArenaFull> {
+    fn put_string(&mut self, put: &Put<'_>, bytes: &[u8]) -> Result<(), ArenaFull> {
         if self.compressor.concerns(bytes.len())
-            && let Some(result) = self.put_compressed(key, found, bytes, metadata, write)
+            && let Some(result) = self.put_compressed(put, bytes)
         {
             return result;
         }
-        self.put_plain(key, found, bytes, metadata, write)
+        self.put_plain(put, bytes)
     }
 
     #[inline(always)]
-    pub(super) fn put_plain(
-        &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
-        bytes: &[u8],
-        metadata: Metadata<'_>,
-        write: Write,
-    ) -> Result<(), ArenaFull> {
-        let content = EntryContent {
-            kind: EntryKind::Inline,
-            key: key.bytes,
-            payload: bytes,
-            metadata,
-        };
-        if key.bytes.len() <= INLINE_KEY_MAX
+    pub(super) fn put_plain(&mut self, put: &Put<'_>, bytes: &[u8]) -> Result<(), ArenaFull> {
+        let content = put.content(EntryKind::Inline, bytes);
+        if put.key.bytes.len() <= INLINE_KEY_MAX
             && content.bytes(self.table.expiry_origin_ms) <= CELL_BYTES_MAX
         {
-            return self.replace_value(key, found, &content, write);
+            return self.replace_value(put, EntryKind::Inline, bytes);
         }
 
-        self.put_object(
-            key,
-            found,
-            Value::Str(Bytes::copy_from_slice(bytes)),
-            metadata,
-            write,
-        )
+        self.put_object(put, Value::Str(Bytes::copy_from_slice(bytes)))
     }
 
     /// Stores a collection. A hash or list is compressed, unless it comes from an edit.
     #[inline]
     pub(super) fn put_collection(
         &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
+        put: &Put<'_>,
         mut value: Value,
-        metadata: Metadata<'_>,
-        write: Write,
     ) -> Result<(), ArenaFull> {
-        let metadata = Metadata {
-            attributes: Attributes::default(),
-            ..metadata
-        };
+        let mut put = *put;
+        put.metadata.attributes = Attributes::default();
         if !matches!(value, Value::Hash(_) | Value::List(_)) {
-            return self.put_plain_collection(key, found, value, metadata, write);
+            return self.put_plain_collection(&put, value);
         }
 
         if self.compressor.concerns(BLOCK_BYTES_MAX) {
-            let mut is_left_plain = metadata.raw;
+            let Put { key, found, .. } = put;
+            let mut is_left_plain = put.metadata.raw;
             if !is_left_plain && goes_by_elements(value.as_ref()) {
                 is_left_plain = !self.convert_elements(key, &mut value);
             }
@@ -406,25 +410,22 @@ impl Db {
                 );
                 self.compressor.count_edit(before, bytes);
             } else if let Value::Hash(hash) = &value
-                && let Some(result) =
-                    self.put_compressed_hash(key, found, hash.as_ref(), metadata, write)
+                && let Some(result) = self.put_compressed_hash(&put, hash.as_ref())
             {
                 return result;
             }
         }
 
-        self.put_plain_collection(key, found, value, metadata, write)
+        self.put_plain_collection(&put, value)
     }
 
     /// Stores a collection: in its entry if it is packed and short, otherwise as an object.
     pub(super) fn put_plain_collection(
         &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
+        put: &Put<'_>,
         value: Value,
-        metadata: Metadata<'_>,
-        write: Write,
     ) -> Result<(), ArenaFull> {
+        let key = put.key;
         let encoding = match value.packed() {
             Some((encoding, bytes))
                 if key.bytes.len() <= INLINE_KEY_MAX && bytes.len() < PACKED_INLINE_MAX =>
@@ -436,7 +437,7 @@ impl Db {
                     self.compressor
                         .note_growth(key.hashed, 0, collection.plain_bytes());
                 }
-                return self.put_object(key, found, value.without_slack(), metadata, write);
+                return self.put_object(put, value.without_slack());
             }
         };
 
@@ -444,57 +445,18 @@ impl Db {
             .into_packed()
             .expect("the value has a packed encoding");
         payload.push(encoding as u8);
-        let content = EntryContent {
-            kind: EntryKind::Packed,
-            key: key.bytes,
-            payload: &payload,
-            metadata,
-        };
-
-        let result = self.replace_value(key, found, &content, write);
+        let result = self.replace_value(put, EntryKind::Packed, &payload);
         if payload.capacity() <= SCRATCH_MAX_BYTES {
             self.scratch = payload;
         }
         result
     }
 
-    fn put_object(
-        &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
-        value: Value,
-        metadata: Metadata<'_>,
-        write: Write,
-    ) -> Result<(), ArenaFull> {
-        self.write_object(key, value, metadata, |db, content| {
-            db.replace_value(key, found, content, write)
-        })
-    }
-
-    /// Makes a value an object, and calls `store` with the entry that refers to it.
-    fn write_object(
-        &mut self,
-        key: &Key<'_>,
-        value: Value,
-        metadata: Metadata<'_>,
-        store: impl FnOnce(&mut Self, &EntryContent<'_>) -> Result<(), ArenaFull>,
-    ) -> Result<(), ArenaFull> {
-        let own_key = (key.bytes.len() > INLINE_KEY_MAX).then(|| key.bytes.into());
+    /// Makes a value an object, and stores the entry that refers to it.
+    fn put_object(&mut self, put: &Put<'_>, value: Value) -> Result<(), ArenaFull> {
         self.has_changed = true;
-        let number = self.table.objects.insert(Object {
-            key: own_key,
-            value,
-            spare_bytes: 0,
-        });
-
-        let payload = number.to_le_bytes();
-        let content = EntryContent {
-            kind: EntryKind::Object,
-            key: stored_key(key),
-            payload: &payload,
-            metadata,
-        };
-        let result = store(self, &content);
+        let number = self.table.objects.insert(put.object(value, 0));
+        let result = self.replace_value(put, EntryKind::Object, &number.to_le_bytes());
         // No entry refers to the object, and an old entry is as it was.
         if result.is_err() {
             self.table.objects.remove(number);
@@ -507,16 +469,16 @@ impl Db {
     #[inline]
     pub(super) fn replace_value(
         &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
-        content: &EntryContent<'_>,
-        write: Write,
+        put: &Put<'_>,
+        kind: EntryKind,
+        payload: &[u8],
     ) -> Result<(), ArenaFull> {
-        let Some(old) = found else {
-            return self.write_entry(key, None, content, write);
+        let content = put.content(kind, payload);
+        let Some(old) = put.found else {
+            return self.write_entry(put.key, None, &content, put.write);
         };
         let belongings = self.table.belongings(self.handle(old));
-        self.write_entry(key, found, content, write)?;
+        self.write_entry(put.key, put.found, &content, put.write)?;
         // Only now is it certain that no entry refers to the old object.
         if let Some(object) = self.table.release(belongings) {
             self.has_changed = true;
@@ -630,12 +592,8 @@ impl Db {
             self.table.clock.touch(cell);
         }
 
-        let Metadata {
-            expires_at_ms,
-            attributes,
-            ..
-        } = content.metadata;
-        if !attributes.is_empty() {
+        let expires_at_ms = content.metadata.expires_at_ms;
+        if !content.metadata.attributes.is_empty() {
             self.has_changed = true;
             self.attribute_index.link(&self.table, key.hashed.slot, new);
         }
@@ -711,7 +669,7 @@ impl Db {
         stats: AccessStats,
         now_ms: u64,
     ) -> Result<(), ArenaFull> {
-        self.put_value(key, found, value, metadata, Write::Transferred)?;
+        self.put_value(&Put::new(key, found, metadata, Write::Transferred), value)?;
         let Some(handle) = self.table.peek(key) else {
             return Ok(());
         };
@@ -730,14 +688,5 @@ impl Db {
         self.eviction
             .move_to(&mut self.table, handle, is_copy, queue);
         Ok(())
-    }
-}
-
-/// The key as its entry holds it: empty if it is so long that the object holds it.
-pub(super) fn stored_key<'a>(key: &Key<'a>) -> &'a [u8] {
-    if key.bytes.len() <= INLINE_KEY_MAX {
-        key.bytes
-    } else {
-        &[]
     }
 }

@@ -7,10 +7,9 @@ use std::sync::Arc;
 
 use super::put::NewValue;
 use super::{Db, Found};
-use crate::attributes::AttributesBuf;
 use crate::compression::values::Head;
 use crate::compression::{DetachedValue, Dictionary};
-use crate::entry::Metadata;
+use crate::entry::MetadataBuf;
 use crate::key::Key;
 use crate::memory::arena::ArenaFull;
 use crate::value::Value;
@@ -27,29 +26,11 @@ enum StoredValue {
     },
 }
 
-/// A value with its [`Metadata`], detached from any key.
+/// A value with its metadata, detached from any key.
 #[derive(Debug)]
 pub struct DetachedEntry {
     value: StoredValue,
-    expires_at_ms: Option<u64>,
-    raw: bool,
-    attributes: AttributesBuf,
-}
-
-impl DetachedEntry {
-    fn new(value: StoredValue, metadata: Metadata<'_>) -> Self {
-        let Metadata {
-            expires_at_ms,
-            raw,
-            attributes,
-        } = metadata;
-        Self {
-            value,
-            expires_at_ms,
-            raw,
-            attributes: attributes.into(),
-        }
-    }
+    metadata: MetadataBuf,
 }
 
 /// Proof that a database has room for one more entry.
@@ -70,7 +51,8 @@ impl Db {
             },
             None => StoredValue::Plain(self.copy_value(found)?),
         };
-        Some(DetachedEntry::new(value, self.metadata(found)))
+        let metadata = self.metadata(found).into();
+        Some(DetachedEntry { value, metadata })
     }
 
     /// Gives a string without an expiration that of a rule, and marks it as such.
@@ -84,8 +66,8 @@ impl Db {
         let Some(mut entry) = self.copy_out(found) else {
             return Ok(());
         };
-        entry.expires_at_ms = Some(expires_at_ms);
-        entry.attributes = entry.attributes.with_rule_ttl();
+        entry.metadata.expires_at_ms = Some(expires_at_ms);
+        entry.metadata.attributes = entry.metadata.attributes.with_rule_ttl();
 
         // A new expiration alone would not bring the mark to the replicas.
         self.attach(key, Some(found), entry, false, now_ms)
@@ -123,10 +105,10 @@ impl Db {
                 for tracker in Tracker::ALL {
                     value.stop_tracking(tracker);
                 }
-                Some(DetachedEntry::new(
-                    StoredValue::Plain(value),
-                    self.metadata(found),
-                ))
+                Some(DetachedEntry {
+                    value: StoredValue::Plain(value),
+                    metadata: self.metadata(found).into(),
+                })
             }
             None => self.copy_out(found),
         };
@@ -144,19 +126,8 @@ impl Db {
         may_grow: bool,
         now_ms: u64,
     ) -> Result<(), ArenaFull> {
-        let DetachedEntry {
-            value,
-            expires_at_ms,
-            raw,
-            attributes,
-        } = detached;
-        let metadata = Metadata {
-            expires_at_ms,
-            raw,
-            attributes: attributes.as_attributes(),
-        };
-
-        let compressed = match value {
+        let metadata = detached.metadata.as_metadata();
+        let compressed = match detached.value {
             StoredValue::Plain(value) => {
                 return self.put(key, found, NewValue::Decoded(value), metadata, now_ms);
             }
@@ -171,13 +142,8 @@ impl Db {
             },
         };
 
-        self.put(
-            key,
-            found,
-            NewValue::Compressed(compressed),
-            metadata,
-            now_ms,
-        )?;
+        let value = NewValue::Compressed(compressed);
+        self.put(key, found, value, metadata, now_ms)?;
         self.convert_key(key, may_grow);
         Ok(())
     }

@@ -123,12 +123,7 @@ impl Db {
         if length <= present_bytes || entry::kind(cell) != EntryKind::Object {
             return length.saturating_sub(present_bytes);
         }
-        let capacity = present_bytes
-            + self
-                .table
-                .objects
-                .existing(entry::object_number(cell))
-                .spare_bytes;
+        let capacity = present_bytes + self.table.objects.of_entry(cell).spare_bytes;
         if length <= capacity {
             0
         } else {
@@ -236,14 +231,9 @@ impl Db {
             .unwrap_or_else(|shared| BytesMut::from(&shared[..]));
         let mut string = LongString::new(buffer);
         edit(&mut string);
-        let LongString {
-            bytes: buffer,
-            changed,
-        } = string;
-
-        let length = buffer.len();
-        let spare_bytes = buffer.capacity() - length;
-        let value = Value::Str(buffer.freeze());
+        let length = string.bytes.len();
+        let spare_bytes = string.bytes.capacity() - length;
+        let value = Value::Str(string.bytes.freeze());
         let new_number = self.table.objects.insert(Object {
             key: object.key,
             value,
@@ -261,7 +251,7 @@ impl Db {
         let after = self.table.footprint(self.handle(found));
         self.eviction
             .resized(&self.table.arena, self.handle(found), before, after);
-        let changed = changed.unwrap_or_default();
+        let changed = string.changed.unwrap_or_default();
         self.notify_edit(key, found, Edit::Range(changed.start, changed.len()));
         Ok(length)
     }

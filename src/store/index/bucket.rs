@@ -126,17 +126,6 @@ impl Bucket {
         })
     }
 
-    /// The first entry with this tag for which `is_it` returns true: its position and handle.
-    #[inline(always)]
-    pub(crate) fn find(
-        self,
-        arena: &Arena,
-        tag: u16,
-        is_it: impl FnMut(Handle) -> bool,
-    ) -> Option<(usize, Handle)> {
-        self.view(arena).find(tag, is_it)
-    }
-
     /// The bucket's bytes, without a read of them.
     #[inline(always)]
     pub(crate) fn view(self, arena: &Arena) -> BucketView<'_> {
@@ -153,17 +142,13 @@ impl Bucket {
     /// Prefetches the tags and the last handle: all that a removal reads except the entry's own
     /// handle. This takes half as many cache lines as the whole bucket.
     #[inline]
-    pub(crate) fn prefetch_tags(self, arena: &Arena, branch: u32) {
+    pub(crate) fn prefetch_tags(self, arena: &Arena, owner: BucketOwner) {
         if self.len == 0 {
             return;
         }
         let cell = arena.cell(self.handle);
-        // `branch` tells the length of the head, which is not in the cache yet.
-        let head = if branch == BucketOwner::NO_BRANCH {
-            HEAD_ONE_BYTES
-        } else {
-            HEAD_BRANCH_BYTES
-        };
+        // `owner` tells the length of the head, which is not in the cache yet.
+        let head = owner.head_bytes();
         cpu::prefetch_all(&cell[..head + 2 * self.len()]);
         let room = (cell.len() - head) / BUCKET_ENTRY_BYTES;
         cpu::prefetch_start(&cell[head + 2 * room + 4 * (self.len() - 1)]);
@@ -196,11 +181,7 @@ impl Bucket {
     }
 
     pub(crate) fn entries(self, arena: &Arena) -> impl Iterator<Item = (u16, Handle)> + '_ {
-        let cell = if self.len == 0 {
-            &[]
-        } else {
-            arena.cell(self.handle)
-        };
+        let cell = self.view(arena).cell;
         (0..self.len()).map(|at| (tag_in(cell, at), handle_in(cell, at)))
     }
 
@@ -293,7 +274,7 @@ impl BucketView<'_> {
         cpu::prefetch(self.cell);
     }
 
-    /// See [`Bucket::find`].
+    /// The first entry with this tag for which `is_it` returns true: its position and handle.
     #[inline(always)]
     pub(crate) fn find(
         self,

@@ -53,6 +53,21 @@ impl KeyHash {
     pub(crate) fn tag(self) -> u16 {
         self.hash as u16
     }
+
+    /// The owner of the bucket at a branch of the key's slot.
+    #[inline]
+    fn owner(self, branch: u32) -> BucketOwner {
+        BucketOwner {
+            slot: self.slot,
+            branch,
+        }
+    }
+}
+
+/// The first `depth` bits of a hash, right-aligned.
+#[inline]
+pub(super) fn hash_prefix(hash: u64, depth: u8) -> u64 {
+    hash.unbounded_shr(u64::BITS - u32::from(depth))
 }
 
 /// The location of an entry, valid until the index next changes.
@@ -97,11 +112,7 @@ pub(super) struct SlotDirectory {
 
 impl SlotDirectory {
     fn at(&self, hash: u64) -> usize {
-        if self.depth == 0 {
-            0
-        } else {
-            (hash >> (64 - self.depth)) as usize
-        }
+        hash_prefix(hash, self.depth) as usize
     }
 
     pub(super) fn branch(&self, hash: u64) -> u32 {
@@ -123,15 +134,9 @@ impl SlotDirectory {
             let number = self.branch(key.hash);
             let branch = &mut self.branches[number as usize];
             if branch.bucket.len() < BUCKET_MAX || branch.depth == DEPTH_MAX {
-                branch.bucket.push(
-                    arena,
-                    BucketOwner {
-                        slot: key.slot,
-                        branch: number,
-                    },
-                    key.tag(),
-                    handle,
-                )?;
+                branch
+                    .bucket
+                    .push(arena, key.owner(number), key.tag(), handle)?;
                 self.entries += 1;
                 return Ok(());
             }
@@ -168,14 +173,8 @@ impl SlotDirectory {
             .last()
             .copied()
             .unwrap_or(self.branches.len() as u32);
-        let low_owner = BucketOwner {
-            slot: key.slot,
-            branch: number,
-        };
-        let high_owner = BucketOwner {
-            slot: key.slot,
-            branch: sibling,
-        };
+        let low_owner = key.owner(number);
+        let high_owner = key.owner(sibling);
 
         // Both halves are allocated before anything changes, so a full arena leaves the old bucket
         // in place.
@@ -251,10 +250,7 @@ impl SlotDirectory {
             return;
         }
 
-        let owner = BucketOwner {
-            slot: key.slot,
-            branch: number,
-        };
+        let owner = key.owner(number);
         let mut merged = bucket;
         // A merge only saves memory, so a removal does not fail for lack of room.
         if together > 0
@@ -311,7 +307,7 @@ impl SlotEntries {
 }
 
 /// The index of one database in one shard.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Index {
     pub(crate) arena: Arena,
     tables: Vec<SlotEntries>,
@@ -334,16 +330,8 @@ impl Index {
     /// [`Index::allocate_tables`].
     pub fn new(slots: usize) -> Self {
         Self {
-            arena: Arena::default(),
-            tables: Vec::new(),
-            directories: Vec::new(),
-            vacant_directories: Vec::new(),
-            directory_bytes: 0,
-            defrag: DefragState::default(),
-            moves: Vec::new(),
             occupied: vec![0; slots.div_ceil(64)],
-            entries: 0,
-            version: Version::default(),
+            ..Self::default()
         }
     }
 
@@ -415,7 +403,7 @@ impl Index {
     /// The entry with this hash for which `is_it` returns true.
     #[inline]
     pub fn find(&self, key: KeyHash, is_it: impl FnMut(Handle) -> bool) -> Option<Handle> {
-        let (_, handle) = self.bucket_of(key).1.find(&self.arena, key.tag(), is_it)?;
+        let (_, handle) = self.bucket_view(key).find(key.tag(), is_it)?;
         Some(handle)
     }
 
@@ -423,7 +411,9 @@ impl Index {
     #[inline]
     fn locate(&self, key: KeyHash, handle: Handle) -> EntryLocation {
         let (branch, bucket) = self.bucket_of(key);
-        let found = bucket.find(&self.arena, key.tag(), |other| other == handle);
+        let found = bucket
+            .view(&self.arena)
+            .find(key.tag(), |other| other == handle);
         let (at, _) = found.expect("an entry is in the index under the hash of its key");
         EntryLocation { branch, bucket, at }
     }
@@ -483,13 +473,10 @@ impl Index {
     /// dependent steps at a time.
     #[inline]
     fn prefetch_path(&self, key: KeyHash, step: usize) {
-        let Some(directory) = self
-            .table(key.slot)
-            .directory()
-            .map(|number| &self.directories[number])
-        else {
+        let Some(number) = self.table(key.slot).directory() else {
             return;
         };
+        let directory = &self.directories[number];
         match step {
             0 => cpu::prefetch_value(directory),
             1 => cpu::prefetch_start(&directory.map[directory.at(key.hash)]),
@@ -501,14 +488,14 @@ impl Index {
     #[inline]
     fn prefetch_tags(&self, key: KeyHash) {
         let (branch, bucket) = self.bucket_of(key);
-        bucket.prefetch_tags(&self.arena, branch);
+        bucket.prefetch_tags(&self.arena, key.owner(branch));
     }
 
     /// Prefetches the handle that is probably the key's: the first with its tag.
     #[inline]
     fn prefetch_handle(&self, key: KeyHash) {
         let (_, bucket) = self.bucket_of(key);
-        if let Some((at, _)) = bucket.find(&self.arena, key.tag(), |_| true) {
+        if let Some((at, _)) = bucket.view(&self.arena).find(key.tag(), |_| true) {
             bucket.prefetch_handle(&self.arena, at);
         }
     }
@@ -529,19 +516,11 @@ impl Index {
         self.allocate_tables();
         self.version.advance();
 
-        let Self {
-            arena,
-            tables,
-            directories,
-            ..
-        } = self;
-        let table = &mut tables[key.slot.index()];
+        let arena = &mut self.arena;
+        let table = &mut self.tables[key.slot.index()];
         match table.directory() {
             None if table.bucket.len() < BUCKET_MAX => {
-                let owner = BucketOwner {
-                    slot: key.slot,
-                    branch: BucketOwner::NO_BRANCH,
-                };
+                let owner = key.owner(BucketOwner::NO_BRANCH);
                 table.bucket.push(arena, owner, key.tag(), handle)?;
             }
             None => {
@@ -549,7 +528,7 @@ impl Index {
                 return self.insert(key, handle, hash_of);
             }
             Some(number) => {
-                let directory = &mut directories[number];
+                let directory = &mut self.directories[number];
                 let before = directory.bytes();
                 // A split may have grown the directory although the insertion then fails.
                 let inserted = directory.insert(arena, key, handle, &mut hash_of);
@@ -566,10 +545,7 @@ impl Index {
     /// Puts a directory above a slot's only bucket.
     fn make_directory(&mut self, key: KeyHash) -> Result<(), ArenaFull> {
         let mut bucket = self.tables[key.slot.index()].bucket;
-        let owner = BucketOwner {
-            slot: key.slot,
-            branch: 0,
-        };
+        let owner = key.owner(0);
         bucket.resize(&mut self.arena, owner, bucket.len())?;
 
         let directory = SlotDirectory {
@@ -608,24 +584,16 @@ impl Index {
         self.version.advance();
         self.entries -= 1;
 
-        let Self {
-            arena,
-            tables,
-            directories,
-            ..
-        } = self;
-        let table = &mut tables[key.slot.index()];
-        let owner = BucketOwner {
-            slot: key.slot,
-            branch: place.branch,
-        };
+        let arena = &mut self.arena;
+        let table = &mut self.tables[key.slot.index()];
+        let owner = key.owner(place.branch);
         let emptied = match table.directory() {
             None => {
                 table.bucket.swap_remove(arena, owner, place.at, mode);
                 table.bucket.len == 0
             }
             Some(number) => {
-                let directory = &mut directories[number];
+                let directory = &mut self.directories[number];
                 directory.entries -= 1;
                 let bucket = &mut directory.branches[place.branch as usize].bucket;
                 bucket.swap_remove(arena, owner, place.at, mode);
@@ -682,17 +650,10 @@ impl Index {
         Some(bucket.handle(&self.arena, at as usize))
     }
 
-    /// Bytes of free arena cells.
-    pub fn reusable_bytes(&self) -> usize {
-        self.arena
-            .touched_bytes()
-            .saturating_sub(self.arena.live_bytes())
-    }
-
     /// Whether so much memory is free that buckets should be moved together. Free memory
     /// accumulates because hash slots grow in step and leave one size class after another.
     pub(crate) fn is_sparse(&self) -> bool {
-        self.reusable_bytes() > (self.arena.touched_bytes() / SPARSE_SHARE).max(SPARSE_MIN_BYTES)
+        self.arena.free_bytes() > (self.arena.touched_bytes() / SPARSE_SHARE).max(SPARSE_MIN_BYTES)
     }
 
     /// Moves a bounded number of buckets out of a sparse slab. Returns whether there was anything
@@ -700,13 +661,7 @@ impl Index {
     pub(crate) fn defrag_slice(&mut self) -> bool {
         let mut moves = std::mem::take(&mut self.moves);
         let worthwhile = self.defrag.next_moves(&mut self.arena, &mut moves);
-        let mut moved_all = true;
-        for &cell in &moves {
-            if !self.relocate(cell) {
-                moved_all = false;
-                break;
-            }
-        }
+        let moved_all = moves.iter().all(|&cell| self.relocate(cell));
         self.defrag.finish_slice(&mut self.arena, moved_all);
         self.moves = moves;
         worthwhile
@@ -715,16 +670,11 @@ impl Index {
     /// Moves a bucket within the arena; false if there is no room.
     fn relocate(&mut self, old: Handle) -> bool {
         let owner = BucketOwner::read(&self.arena, old);
-        let Self {
-            arena,
-            tables,
-            directories,
-            ..
-        } = self;
-        let table = &mut tables[owner.slot.index()];
+        let arena = &mut self.arena;
+        let table = &mut self.tables[owner.slot.index()];
         let bucket = match table.directory() {
             None => &mut table.bucket,
-            Some(number) => &mut directories[number].branches[owner.branch as usize].bucket,
+            Some(number) => &mut self.directories[number].branches[owner.branch as usize].bucket,
         };
         debug_assert_eq!(bucket.handle, old);
         // The bucket keeps its size class. Otherwise buckets of one class would start new slabs in

@@ -14,7 +14,7 @@
 //! is one or two, with a hundred million about ten, and never more than a bucket.
 
 use crate::index::bucket::Bucket;
-use crate::index::hash_index::{Branch, DEPTH_MAX, Index, SlotDirectory};
+use crate::index::hash_index::{Branch, DEPTH_MAX, Index, SlotDirectory, hash_prefix};
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::{Arena, Handle};
 
@@ -154,11 +154,7 @@ fn scan_directory(
 ) -> Option<ScanPosition> {
     let wanted = found.len() + count.max(1);
     // The left-aligned prefix is the lowest hash that the scan has not covered.
-    let mut hash = if from.depth == 0 {
-        0
-    } else {
-        u64::from(from.prefix) << (64 - from.depth)
-    };
+    let mut hash = u64::from(from.prefix).unbounded_shl(u64::BITS - u32::from(from.depth));
     let mut from = Some(from);
 
     loop {
@@ -168,11 +164,7 @@ fn scan_directory(
             .take()
             .filter(|from| branch.depth >= from.depth)
             .map_or(0, |from| from.tag);
-        let prefix = if branch.depth == 0 {
-            0
-        } else {
-            (hash >> (64 - branch.depth)) as u32
-        };
+        let prefix = hash_prefix(hash, branch.depth) as u32;
 
         let left = wanted - found.len();
         if let Some(tag) = scan_bucket(arena, branch.bucket, branch.depth, tag, left, found) {

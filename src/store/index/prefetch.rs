@@ -85,21 +85,13 @@ impl PrefetchTarget {
     /// A key of a database.
     #[inline(always)]
     pub fn new(db: usize, key: &Key<'_>, is_hot: bool) -> Self {
-        let Key {
-            bytes,
-            slot,
-            shard,
-            hashed,
-            ..
-        } = *key;
-        let address = bytes.as_ptr().addr();
         Self {
-            address,
-            length: bytes.len(),
+            address: key.bytes.as_ptr().addr(),
+            length: key.bytes.len(),
             db,
-            slot,
-            shard,
-            hashed,
+            slot: key.slot,
+            shard: key.shard,
+            hashed: key.hashed,
             is_hot,
             ..Self::NONE
         }
@@ -125,19 +117,12 @@ impl PrefetchTarget {
     /// The key with its probable entry. `bytes` must equal those that the target was made for.
     #[inline(always)]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
-        let Self {
-            slot,
-            shard,
-            hashed,
-            entry,
-            ..
-        } = *self;
         Key {
             bytes,
-            slot,
-            shard,
-            hashed,
-            probable_entry: entry,
+            slot: self.slot,
+            shard: self.shard,
+            hashed: self.hashed,
+            probable_entry: self.entry,
         }
     }
 

@@ -23,6 +23,16 @@ pub struct ScanCursor {
     pub position: ScanPosition,
 }
 
+impl ScanCursor {
+    /// The position before the first entry of a slot.
+    fn start_of(slot: LocalSlot) -> Self {
+        Self {
+            slot,
+            position: ScanPosition::default(),
+        }
+    }
+}
+
 /// The position at which a walk over whole buckets continues.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BucketCursor {
@@ -113,23 +123,14 @@ impl KeyScanner<'_> {
             return (None, 0);
         };
         if slot != from.slot {
-            return (
-                Some(ScanCursor {
-                    slot,
-                    position: ScanPosition::default(),
-                }),
-                0,
-            );
+            return (Some(ScanCursor::start_of(slot)), 0);
         }
 
         let handles = &mut *self.handles;
         handles.clear();
         let next = match self.table.index.scan(slot, from.position, count, handles) {
             Some(position) => ScanCursor { slot, position },
-            None => ScanCursor {
-                slot: slot.next(),
-                position: ScanPosition::default(),
-            },
+            None => ScanCursor::start_of(slot.next()),
         };
 
         self.table.prefetch_keys(handles);

@@ -367,6 +367,7 @@ pub struct Arena {
     /// Position among the mixed slabs at which the next choice begins.
     mixed_turn: usize,
     touched_bytes: usize,
+    /// The part of `touched_bytes` that is not free: used cells, and all of mixed slabs.
     live_bytes: usize,
     live_count: usize,
 }
@@ -381,9 +382,9 @@ impl Arena {
         self.touched_bytes
     }
 
-    /// The part of [`Self::touched_bytes`] that is not free: used cells, and all of mixed slabs.
-    pub(crate) fn live_bytes(&self) -> usize {
-        self.live_bytes
+    /// The part of [`Self::touched_bytes`] that is in free cells.
+    pub(crate) fn free_bytes(&self) -> usize {
+        self.touched_bytes.saturating_sub(self.live_bytes)
     }
 
     /// Number of used cells.

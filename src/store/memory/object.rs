@@ -2,6 +2,7 @@
 //! values under keys above 255 bytes.
 
 use crate::cpu;
+use crate::entry;
 use crate::memory::size_class::{allocated_bytes, size_class};
 use crate::value::Value;
 use crate::value::compressed::{CompressedTotals, Compressible};
@@ -252,6 +253,12 @@ impl ObjectTable {
     #[inline]
     pub(crate) fn existing(&self, number: u32) -> &Object {
         self.get(number).expect("the object of an entry exists")
+    }
+
+    /// As [`Self::existing`], for the cell of an [object entry](entry::EntryKind::Object).
+    #[inline(always)]
+    pub(crate) fn of_entry(&self, cell: &[u8]) -> &Object {
+        self.existing(entry::object_number(cell))
     }
 
     /// The object with this number, if there is one.
