@@ -50,19 +50,17 @@ impl<'a> ActiveExpiry<'a> {
     pub(crate) fn expire_own(&mut self, now_ms: u64, max: usize) -> bool {
         let mut expired = std::mem::take(&mut self.db.handle_buffer);
         expired.clear();
-        let Db {
-            table,
-            observers,
-            expiry,
-            ..
-        } = &mut *self.db;
+        let table = &self.db.table;
         let is_own = |handle| {
             table
                 .deadline_ms(handle)
                 .is_some_and(|deadline_ms| deadline_ms <= now_ms)
-                && !observers.is_replica_entry(table, handle)
+                && !self.db.observers.is_replica_entry(table, handle)
         };
-        let has_more = expiry.take_selected(now_ms, max, &mut expired, is_own);
+        let has_more = self
+            .db
+            .expiry
+            .take_selected(now_ms, max, &mut expired, is_own);
         self.remove_expired(expired, has_more, now_ms);
         has_more
     }
@@ -105,15 +103,10 @@ impl<'a> ActiveExpiry<'a> {
 
     /// Looks for a hash with an expired field outside the replica slots, in one set of the index.
     fn search_own_hash(db: &mut Db, now_ms: u64) -> Search {
-        let Db {
-            table,
-            observers,
-            field_expiry,
-            ..
-        } = db;
-        field_expiry.index.find_selected(now_ms, |handle| {
+        let table = &db.table;
+        db.field_expiry.index.find_selected(now_ms, |handle| {
             next_field_expiry_ms(table, handle).is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
-                && !observers.is_replica_entry(table, handle)
+                && !db.observers.is_replica_entry(table, handle)
         })
     }
 

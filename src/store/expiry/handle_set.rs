@@ -57,11 +57,7 @@ impl HandleSet {
     /// Allocated bytes, by the allocator's size class.
     #[inline]
     pub(crate) fn heap_bytes(&self) -> usize {
-        if self.bytes.capacity() == 0 {
-            0
-        } else {
-            size_class(self.bytes.capacity())
-        }
+        size_class(self.bytes.capacity())
     }
 
     /// The handle at a position.
@@ -163,12 +159,7 @@ impl HandleSet {
 
     /// Releases capacity beyond the length's size class.
     pub(crate) fn shrink_to_fit(&mut self) {
-        let wanted = if self.bytes.is_empty() {
-            0
-        } else {
-            size_class(self.bytes.len())
-        };
-        self.bytes.shrink_to(wanted);
+        self.bytes.shrink_to(size_class(self.bytes.len()));
     }
 
     /// Moves the last `count` handles, which must exist, into `out`. The capacity stays.

@@ -69,10 +69,11 @@ pub struct ReadTotals {
 }
 
 /// The parameters that a forecast is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Setup {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Setup {
     pub limit_bytes: u64,
     pub policy: Policy,
+    /// Changes when compression changes the sizes of existing entries.
     pub compression: u64,
 }
 

@@ -24,7 +24,6 @@ use crate::hit_ratio_curve::forecast::{Forecast, Obstacle, Prediction, ReadTotal
 use crate::hit_ratio_curve::key_table::KeyId;
 use crate::hit_ratio_curve::simulation::{Read, Stored};
 use larder_base::lock::Mutex;
-use larder_cache_policy::eviction_policy::Policy;
 
 /// Memory of an entry in the eviction queue, which [`Db::entry_bytes`] leaves out.
 const LRU_BYTES: usize = 1;
@@ -68,18 +67,6 @@ impl SampledKey {
     }
 }
 
-/// The state of the real cache at a tick.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RealCache {
-    pub limit_bytes: u64,
-    pub policy: Policy,
-    /// Changes when compression changes the sizes of existing entries.
-    pub compression: u64,
-    /// The part of the limit that is left for the entries of the node's own slots.
-    pub room_bytes: f64,
-    pub reads: ReadTotals,
-}
-
 /// The simulations of a keyspace; see the module. Every request reads `hash_bound`, so it has a
 /// cache line for itself.
 #[derive(Debug)]
@@ -92,12 +79,7 @@ pub struct Curve {
 impl Default for Curve {
     /// Samples no key until the first tick.
     fn default() -> Self {
-        let setup = Setup {
-            limit_bytes: 0,
-            policy: Policy::default(),
-            compression: 0,
-        };
-        let forecast = Forecast::new(setup, ReadTotals::default(), 0);
+        let forecast = Forecast::new(Setup::default(), ReadTotals::default(), 0);
         Self {
             hash_bound: AtomicU64::new(0),
             forecast: Box::new(Mutex::new(forecast)),
@@ -158,18 +140,14 @@ impl Curve {
     }
 
     /// Follows the real cache. The simulations begin again after a change of the limit, the policy
-    /// or the dictionary.
-    pub(crate) fn tick(&self, real: RealCache, now_ms: u64) {
-        let setup = Setup {
-            limit_bytes: real.limit_bytes,
-            policy: real.policy,
-            compression: real.compression,
-        };
+    /// or the dictionary. `room_bytes` is the part of the limit that is left for the entries of the
+    /// node's own slots.
+    pub(crate) fn tick(&self, setup: Setup, room_bytes: f64, reads: ReadTotals, now_ms: u64) {
         let mut forecast = self.forecast.lock();
         if forecast.setup != setup {
-            *forecast = Forecast::new(setup, real.reads, now_ms);
+            *forecast = Forecast::new(setup, reads, now_ms);
         }
-        forecast.tick(real.room_bytes, real.reads, now_ms);
+        forecast.tick(room_bytes, reads, now_ms);
         self.hash_bound
             .store(forecast.hash_bound(), Ordering::Relaxed);
     }

@@ -37,8 +37,8 @@ use crate::eviction::reports::Reports;
 use crate::eviction::state::PinnedTotal;
 use crate::eviction::victims::{EvictionSlice, Evictor};
 use crate::expiry::active::{ActiveExpiry, EXPIRED_PER_SLICE};
-use crate::hit_ratio_curve::forecast::ReadTotals;
-use crate::hit_ratio_curve::{Curve, RealCache};
+use crate::hit_ratio_curve::Curve;
+use crate::hit_ratio_curve::forecast::{ReadTotals, Setup};
 use crate::memory::ledger::Ledger;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
 use crate::observe::invalidation::PendingModifiedKeys;
@@ -256,24 +256,16 @@ impl Keyspace {
     /// Locks a shard; `None` if its lock is taken.
     pub fn try_lock(&self, shard: usize) -> Option<ShardGuard<'_>> {
         let shared = &self.shards[shard];
-        Some(ShardGuard::new(
-            self,
-            shard,
-            shared,
-            shared.shard.try_write()?,
-        ))
+        let locked = shared.shard.try_write()?;
+        Some(ShardGuard::new(self, shard, shared, locked))
     }
 
     /// Locks a shard; `None` if its lock stays taken for this long.
     pub fn try_lock_for(&self, shard: usize, limit: Duration) -> Option<ShardGuard<'_>> {
         debug_assert_may_wait_for_shards();
         let shared = &self.shards[shard];
-        Some(ShardGuard::new(
-            self,
-            shard,
-            shared,
-            shared.shard.try_write_for(limit)?,
-        ))
+        let locked = shared.shard.try_write_for(limit)?;
+        Some(ShardGuard::new(self, shard, shared, locked))
     }
 
     /// As [`Self::lock`], for reads that change nothing. They do not exclude each other.
@@ -463,14 +455,13 @@ impl Keyspace {
         };
         // With another limit, the copies would take about the same share.
         let room_bytes = usable_bytes * (1.0 - budget.copies as f64 / budget.data.max(1) as f64);
-        let real = RealCache {
+        let room_bytes = (room_bytes - self.compression.bytes() as f64).max(0.0);
+        let setup = Setup {
             limit_bytes: self.limit_bytes(),
             policy: self.policy(),
             compression: self.compression.generation(),
-            room_bytes: (room_bytes - self.compression.bytes() as f64).max(0.0),
-            reads,
         };
-        self.curve.tick(real, now_ms);
+        self.curve.tick(setup, room_bytes, reads, now_ms);
     }
 
     /// Runs one slice of maintenance on a shard: expiry and eviction if `may_remove`, queue
@@ -490,18 +481,14 @@ impl Keyspace {
         let mut housekeeping = false;
         let is_tight = self.ledger.budget().is_nearly_full();
         for db in guard.dbs_mut() {
-            if db.observers.has_replica_slots() {
+            if expire && db.observers.has_replica_slots() {
                 let delay_ms = match self.expiry_pauses.load(Ordering::Relaxed) {
                     0 => self.expiry_delay_ms.load(Ordering::Relaxed),
                     _ => u64::MAX,
                 };
-                removals |= expire && self.expire_by_role(db, now_ms, delay_ms);
-                removals |= expire
-                    && ActiveExpiry::new(db).expire_fields_by_role(
-                        now_ms,
-                        delay_ms,
-                        FIELDS_PER_SLICE,
-                    );
+                removals |= self.expire_by_role(db, now_ms, delay_ms);
+                removals |=
+                    ActiveExpiry::new(db).expire_fields_by_role(now_ms, delay_ms, FIELDS_PER_SLICE);
             } else if expire {
                 removals |=
                     ActiveExpiry::new(db).expire(now_ms, EXPIRED_PER_SLICE) == EXPIRED_PER_SLICE;
@@ -596,19 +583,12 @@ impl Keyspace {
 
     /// As [`Self::entries`], but `None` while a long command holds a shard.
     pub fn entries_unless_busy(&self, db: usize) -> Option<u64> {
-        let shards = self
-            .map_of(db)
-            .database_shards()
-            .map(|shard| self.try_lock_for(shard, BACKGROUND_LOCK_WAIT));
-        shards
-            .map(|shard| {
-                Some(
-                    shard?
-                        .existing_db_mut(db)
-                        .map_or(0, |db| db.entries() as u64),
-                )
-            })
-            .sum()
+        let mut entries = 0;
+        for number in self.map_of(db).database_shards() {
+            let mut shard = self.try_lock_for(number, BACKGROUND_LOCK_WAIT)?;
+            entries += shard.existing_db_mut(db).map_or(0, |db| db.entries());
+        }
+        Some(entries as u64)
     }
 
     /// Publishes a shard's change of memory usage. The caller must hold its lock.

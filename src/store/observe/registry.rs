@@ -50,11 +50,7 @@ impl ObserverRegistry {
 
     /// Drops the observers if none is in use.
     pub(crate) fn release_if_idle(&mut self) {
-        if self
-            .active
-            .as_ref()
-            .is_some_and(|observers| observers.is_idle())
-        {
+        if self.get().is_some_and(Observers::is_idle) {
             self.active = None;
         }
     }
@@ -62,9 +58,7 @@ impl ObserverRegistry {
     /// Memory of the observers in bytes.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
-        self.active
-            .as_ref()
-            .map_or(0, |observers| observers.bytes())
+        self.get().map_or(0, Observers::bytes)
     }
 
     /// The replication log; `None` if no other node replicates a slot.
@@ -85,8 +79,7 @@ impl ObserverRegistry {
 
     #[inline]
     pub(crate) fn has_open_slot(&self) -> bool {
-        self.active
-            .as_ref()
+        self.get()
             .is_some_and(|observers| observers.open_slot.is_some())
     }
 
@@ -115,11 +108,9 @@ impl ObserverRegistry {
         if flags.iter().any(|other| Arc::ptr_eq(other, &flag)) {
             return false;
         }
-        observers.observed_bytes += if flags.is_empty() {
-            OBSERVED_KEY_BYTES + key.len()
-        } else {
-            0
-        };
+        if flags.is_empty() {
+            observers.observed_bytes += OBSERVED_KEY_BYTES + key.len();
+        }
         observers.observed_bytes += size_of_val(&flag);
         flags.push(flag);
         true
@@ -192,8 +183,7 @@ impl ObserverRegistry {
 
     /// Takes the recorded events.
     pub(crate) fn take_events(&mut self) -> Vec<KeyEventWithKey> {
-        self.active
-            .as_mut()
+        self.get_mut()
             .map_or_else(Vec::new, |observers| std::mem::take(&mut observers.events))
     }
 
@@ -213,11 +203,9 @@ impl ObserverRegistry {
     pub fn add_blocked_client(&mut self, key: &[u8]) {
         let observers = self.activate();
         let blocking = observers.blocking_keys.entry(key.into()).or_default();
-        observers.observed_bytes += if blocking.clients == 0 {
-            OBSERVED_KEY_BYTES + key.len()
-        } else {
-            0
-        };
+        if blocking.clients == 0 {
+            observers.observed_bytes += OBSERVED_KEY_BYTES + key.len();
+        }
         blocking.clients += 1;
     }
 
@@ -364,8 +352,7 @@ impl ObserverRegistry {
         set: DirtyKeysId,
     ) -> impl Iterator<Item = LocalSlot> + '_ {
         let slot_flags = self
-            .active
-            .as_ref()
+            .get()
             .map_or(&[][..], |observers| &observers.slot_flags);
         let is_member = move |&(_, &flags): &(usize, &u8)| flags & DIRTY_KEY_SET == set.0 + 1;
         slot_flags
@@ -390,7 +377,7 @@ impl ObserverRegistry {
 
     /// Number of dirty keys; at least 1 while a flush or an overflow is unreported.
     pub(crate) fn dirty_keys_len(&self, set: DirtyKeysId) -> usize {
-        let sets = self.active.as_ref().map(|observers| &observers.dirty_keys);
+        let sets = self.get().map(|observers| &observers.dirty_keys);
         sets.and_then(|sets| sets.get(usize::from(set.0))?.as_ref())
             .map_or(0, |set| set.len())
     }
@@ -407,8 +394,7 @@ impl ObserverRegistry {
     }
 
     fn dirty_keys_mut(&mut self, set: DirtyKeysId) -> Option<&mut DirtyKeys> {
-        self.active
-            .as_mut()?
+        self.get_mut()?
             .dirty_keys
             .get_mut(usize::from(set.0))?
             .as_deref_mut()
@@ -452,12 +438,16 @@ impl ObserverRegistry {
         }
     }
 
+    #[inline]
+    fn has_flag(&self, slot: LocalSlot, flag: u8) -> bool {
+        self.get()
+            .is_some_and(|observers| observers.flags_of(slot) & flag != 0)
+    }
+
     /// Whether a slot is hidden.
     #[inline]
     pub(crate) fn is_hidden(&self, slot: LocalSlot) -> bool {
-        self.active
-            .as_ref()
-            .is_some_and(|observers| observers.flags_of(slot) & HIDDEN != 0)
+        self.has_flag(slot, HIDDEN)
     }
 
     /// Changes whether this node is a replica of a hidden slot, in a shard with `slot_count` slots.
@@ -474,9 +464,7 @@ impl ObserverRegistry {
     /// Whether this node is a replica of a slot.
     #[inline]
     pub(crate) fn is_replica_slot(&self, slot: LocalSlot) -> bool {
-        self.active
-            .as_ref()
-            .is_some_and(|observers| observers.flags_of(slot) & REPLICA != 0)
+        self.has_flag(slot, REPLICA)
     }
 
     /// Whether an entry is in a replica slot. The slot is computed only if this node has any.
@@ -494,15 +482,12 @@ impl ObserverRegistry {
     /// Number of slots of which this node is a replica.
     #[inline]
     pub(crate) fn replica_slots(&self) -> usize {
-        self.active
-            .as_ref()
-            .map_or(0, |observers| observers.replica_slots)
+        self.get().map_or(0, |observers| observers.replica_slots)
     }
 
     /// Whether a slot in this range is hidden.
     pub fn hides_any(&self, slots: Range<LocalSlot>) -> bool {
-        self.active
-            .as_ref()
+        self.get()
             .is_some_and(|observers| observers.hidden.keys().any(|slot| slots.contains(slot)))
     }
 
@@ -523,17 +508,14 @@ impl ObserverRegistry {
     /// Whether an entry is in a paused slot. The slot is computed only if there is any.
     #[inline]
     pub(crate) fn is_paused_entry(&self, table: &EntryTable, handle: Handle) -> bool {
-        self.active
-            .as_ref()
+        self.get()
             .is_some_and(|observers| observers.paused_slots > 0)
             && self.is_paused(table.slot(handle))
     }
 
     #[inline]
     pub(crate) fn is_paused(&self, slot: LocalSlot) -> bool {
-        self.active
-            .as_ref()
-            .is_some_and(|observers| observers.flags_of(slot) & PAUSED != 0)
+        self.has_flag(slot, PAUSED)
     }
 
     /// Number of entries in hidden slots, and of those with an expiration.

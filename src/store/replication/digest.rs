@@ -12,7 +12,7 @@
 use crate::attributes::Freshness;
 use crate::compression::STRING_BYTES_MAX;
 use crate::db::Db;
-use crate::entry::{INLINE_KEY_MAX, Metadata};
+use crate::entry::INLINE_KEY_MAX;
 use crate::entry_table::{EntryTable, ValueBuffer};
 use crate::index::ScanPosition;
 use crate::local_slot::LocalSlot;
@@ -49,18 +49,18 @@ pub enum Resent {
 
 /// Digest of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum EntryDigest {
-    /// It covers the value.
-    Whole(u64),
-    /// The digest and the length of a large value. The digest omits the content, which takes
-    /// several steps to read.
-    WithoutContent(u64, usize),
+struct EntryDigest {
+    digest: u64,
+    /// The length of a large value. The digest then omits the content, which takes several steps to
+    /// read.
+    large_length: Option<usize>,
+    /// The cost of reading the entry.
+    cost_bytes: usize,
 }
 
 impl EntryDigest {
-    /// Digest of an entry, and the cost of reading it in bytes; `None` if it has expired or is
-    /// damaged.
-    fn of(table: &EntryTable, handle: Handle, seed: u64, now_ms: u64) -> Option<(Self, usize)> {
+    /// `None` if the entry has expired or is damaged.
+    fn of(table: &EntryTable, handle: Handle, seed: u64, now_ms: u64) -> Option<Self> {
         if table.freshness(handle, now_ms) == Freshness::Expired {
             return None;
         }
@@ -68,11 +68,7 @@ impl EntryDigest {
         let key = table.key(handle);
         let mut buffer = ValueBuffer::default();
         let value = table.plain_value(handle, &mut buffer)?;
-        let Metadata {
-            expires_at_ms,
-            attributes,
-            ..
-        } = table.metadata(handle);
+        let attributes = table.attributes(handle);
 
         let (length, is_short) = match value {
             ValueRef::Str(bytes) => (bytes.len(), true),
@@ -107,16 +103,15 @@ impl EntryDigest {
         }
         let digest = of_bytes(
             seed,
-            content ^ u64::from(expires_at_ms.is_some()),
+            content ^ u64::from(table.expires_at_ms(handle).is_some()),
             &key[..key.len().min(INLINE_KEY_MAX)],
         );
 
-        let digest = if has_content {
-            Self::Whole(digest)
-        } else {
-            Self::WithoutContent(digest, length)
-        };
-        Some((digest, cost_bytes))
+        Some(Self {
+            digest,
+            large_length: (!has_content).then_some(length),
+            cost_bytes,
+        })
     }
 }
 
@@ -198,22 +193,15 @@ impl SlotChecksum {
 
     fn add_entry(&mut self, table: &EntryTable, handle: Handle, now_ms: u64) {
         self.cost_bytes += ENTRY_COST_BYTES;
-        let Some((digest, cost_bytes)) = EntryDigest::of(table, handle, self.seed, now_ms) else {
+        let Some(entry) = EntryDigest::of(table, handle, self.seed, now_ms) else {
             return;
         };
-        self.cost_bytes += cost_bytes;
-
-        let digest = match digest {
-            EntryDigest::Whole(digest) => digest,
-            EntryDigest::WithoutContent(digest, length) => {
-                self.large.push((
-                    table.key(handle).to_vec(),
-                    StepwiseDigest::new(digest, length),
-                ));
-                digest
-            }
-        };
-        self.sum = self.sum.wrapping_add(digest);
+        self.cost_bytes += entry.cost_bytes;
+        if let Some(length) = entry.large_length {
+            let content = StepwiseDigest::new(entry.digest, length);
+            self.large.push((table.key(handle).to_vec(), content));
+        }
+        self.sum = self.sum.wrapping_add(entry.digest);
     }
 }
 

@@ -147,10 +147,16 @@ impl SlotExport {
         self.unscanned.retain(|&slot| !is_skipped(slot));
     }
 
+    /// The dirty-key set of a shard; `None` if the shard has no slot that is still being copied.
+    fn set_of(&self, number: usize) -> Option<DirtyKeysId> {
+        let &(_, set) = self.dirty_keys.iter().find(|(shard, _)| *shard == number)?;
+        Some(set)
+    }
+
     /// Makes a key dirty that may differ at the target.
     pub fn add_changed_key(&self, keyspace: &Keyspace, name: &[u8]) {
         let number = keyspace.map_of(self.database).key(name).shard;
-        if let Some(&(_, set)) = self.dirty_keys.iter().find(|(shard, _)| *shard == number) {
+        if let Some(set) = self.set_of(number) {
             keyspace
                 .lock(number)
                 .db(ONLY_DB)
@@ -182,12 +188,7 @@ impl SlotExport {
         };
 
         self.queue_large_keys(out, false);
-        let set = self
-            .dirty_keys
-            .iter()
-            .find(|(shard, _)| *shard == number)
-            .map(|(_, set)| *set);
-        if let Some(set) = set {
+        if let Some(set) = self.set_of(number) {
             self.export_dirty_keys(keyspace, number, set, DEFERRED_CHANGES_MAX, now_ms, out);
         }
 
@@ -302,11 +303,7 @@ impl SlotExport {
         let Some(&tracker) = self.tracked.get(key.bytes) else {
             return;
         };
-        let Some(&(_, set)) = self
-            .dirty_keys
-            .iter()
-            .find(|(shard, _)| *shard == key.shard)
-        else {
+        let Some(set) = self.set_of(key.shard) else {
             return;
         };
         if db
@@ -371,7 +368,7 @@ impl SlotExport {
         let changes = db.observers_mut().take_dirty_keys(set, CHANGES_PER_STEP);
         let shard_map = &db.table.shard_map.clone();
         if changes.flushed || changes.overflowed {
-            self.stop_tracking(db, |key| key.shard == number);
+            self.stop_tracking(db, number);
             self.abandon_partial_send(db, |partial| shard_map.key(partial).shard == number, now_ms);
 
             let slots = db
@@ -482,7 +479,7 @@ impl SlotExport {
         }
 
         let slots: Vec<LocalSlot> = db.observers.dirty_keys_slots(set).collect();
-        self.stop_tracking(db, |key| key.shard == number);
+        self.stop_tracking(db, number);
         db.observers_mut().close_dirty_keys(set);
         self.dirty_keys.remove(at);
         self.next_shard = 0;
@@ -504,16 +501,14 @@ impl SlotExport {
         Some(first)
     }
 
-    /// Stops tracking the collections that `is_meant` selects.
-    fn stop_tracking(&mut self, db: &mut Db, is_meant: impl Fn(&Key<'_>) -> bool) {
+    /// Stops tracking the collections of a locked shard.
+    fn stop_tracking(&mut self, db: &mut Db, number: usize) {
         let shard_map = db.table.shard_map.clone();
-        for (name, tracker) in std::mem::take(&mut self.tracked) {
-            let key = shard_map.key(&name);
-            if is_meant(&key) {
-                db.encoder().stop_tracking(&key, tracker);
-            } else {
-                self.tracked.insert(name, tracker);
-            }
+        let in_shard = self
+            .tracked
+            .extract_if(.., |name, _| shard_map.key(name).shard == number);
+        for (name, tracker) in in_shard {
+            db.encoder().stop_tracking(&shard_map.key(&name), tracker);
         }
     }
 
@@ -572,20 +567,14 @@ impl SlotExport {
                 .existing_db_mut(ONLY_DB)
                 .map_or(0, |db| db.observers.dirty_keys_len(set))
         };
-        let elements = |name: &[u8], tracker: TrackerId| {
-            let key = keyspace.map_of(self.database).key(name);
-            let mut shard = keyspace.lock(key.shard);
-            shard
-                .existing_db_mut(ONLY_DB)
-                .and_then(|db| db.encoder().changed_elements(&key, tracker, 0))
-                .unwrap_or(0)
-        };
-        self.dirty_keys.iter().map(keys).sum::<usize>()
-            + self
-                .tracked
-                .iter()
-                .map(|(name, tracker)| elements(name, *tracker))
-                .sum::<usize>()
+        let mut changes: usize = self.dirty_keys.iter().map(keys).sum();
+        for (name, &tracker) in &self.tracked {
+            let elements = keyspace.with_key(self.database, name, |db, key| {
+                db.encoder().changed_elements(key, tracker, 0)
+            });
+            changes += elements.flatten().unwrap_or(0);
+        }
+        changes
     }
 
     /// Number of overflows, each of which restarted the scan of a shard's slots.

@@ -13,7 +13,6 @@
 //! Records name their keys, but not their database. The caller knows it from the slots of the copy
 //! or of the atomic batch.
 
-use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -48,32 +47,21 @@ const SLOW_DECODING_BYTES: usize = LONG_VALUE_BYTES / 8;
 const ENTRY_OVERHEAD_BYTES: usize = 48;
 
 /// Why a record was not applied. Earlier records remain applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     /// The bytes are no valid record.
+    #[error("malformed record: check that both nodes run the same version")]
     Malformed(RecordError),
     /// A part does not continue the present entry, is longer than the rest of it, or completes a
     /// key of another slot.
+    #[error("the parts of a large value are out of sequence")]
     OutOfSequence,
     /// A record concerns a slot that is not incoming.
+    #[error("slot {} is not incoming", .0.number())]
     UnexpectedSlot(Slot),
     /// Memory is full, and no entry may be evicted.
+    #[error("out of memory: raise maxmemory or choose an eviction policy")]
     OutOfMemory,
-}
-
-impl fmt::Display for ApplyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Malformed(_) => {
-                f.write_str("malformed record: check that both nodes run the same version")
-            }
-            Self::OutOfSequence => f.write_str("the parts of a large value are out of sequence"),
-            Self::UnexpectedSlot(slot) => write!(f, "slot {} is not incoming", slot.number()),
-            Self::OutOfMemory => {
-                f.write_str("out of memory: raise maxmemory or choose an eviction policy")
-            }
-        }
-    }
 }
 
 impl From<RecordError> for ApplyError {
@@ -239,6 +227,7 @@ enum IncomingChange<'a> {
 }
 
 /// Short changes of one shard.
+#[derive(Default)]
 struct Batch<'a> {
     changes: Vec<(Key<'a>, IncomingChange<'a>)>,
     /// Length of their records.
@@ -492,19 +481,6 @@ impl IncomingSlots {
         Ok(Some(shard))
     }
 
-    /// Fails unless the slot is hidden. The node may have become its owner since the record was
-    /// decoded.
-    fn hidden_key<'a>(
-        &self,
-        db: &'a mut Db,
-        key: &'a Key<'a>,
-    ) -> Result<HiddenKey<'a>, ApplyError> {
-        if !db.observers.is_hidden(key.hashed.slot) {
-            return Err(ApplyError::UnexpectedSlot(key.slot));
-        }
-        Ok(HiddenKey { db, key })
-    }
-
     fn check_incoming(&self, slot: Slot) -> Result<(), ApplyError> {
         self.slots
             .binary_search(&slot)
@@ -579,8 +555,7 @@ impl IncomingSlots {
         };
 
         self.entries += 1;
-        self.hidden_key(shard.db(ONLY_DB), &key)?
-            .put(Some(incoming), now_ms)?;
+        HiddenKey::new(shard.db(ONLY_DB), &key)?.put(Some(incoming), now_ms)?;
         self.release(shard);
         Ok(true)
     }
@@ -614,7 +589,7 @@ impl IncomingSlots {
 
         if is_last && let Some(mut shard) = self.lock_hidden(keyspace, key.slot)? {
             self.entries += 1;
-            self.hidden_key(shard.db(ONLY_DB), key)?
+            HiddenKey::new(shard.db(ONLY_DB), key)?
                 .put(non_empty_collection(meta, partial.value), now_ms)?;
             self.release(shard);
             return Ok(true);
@@ -703,7 +678,7 @@ impl IncomingSlots {
         let Some(mut shard) = self.lock_hidden(keyspace, key.slot)? else {
             return Ok(false);
         };
-        let taken = self.hidden_key(shard.db(ONLY_DB), key)?.take_value();
+        let taken = HiddenKey::new(shard.db(ONLY_DB), key)?.take_value();
         // The lock stays taken: clients may read the copy, and must not see the entry without its
         // value.
         let value = match taken {
@@ -716,8 +691,7 @@ impl IncomingSlots {
         let is_lost = value.is_none();
         let incoming = value.and_then(|value| non_empty_collection(meta, value));
 
-        self.hidden_key(shard.db(ONLY_DB), key)?
-            .put(incoming, now_ms)?;
+        HiddenKey::new(shard.db(ONLY_DB), key)?.put(incoming, now_ms)?;
         if is_lost {
             self.note_lost(shard.db(ONLY_DB), key);
         }
@@ -733,20 +707,18 @@ impl IncomingSlots {
         records: &'a [u8],
         dictionary: Option<&'a Arc<Dictionary>>,
     ) -> Result<Batch<'a>, ApplyError> {
-        let mut run = Vec::new();
-        let mut done = 0;
-        let mut wanted = 0;
+        let mut batch = Batch::default();
         // A compressed value may have to be expanded under the lock, so its plain bytes count, too.
         let mut plain_bytes = 0;
         let mut shard = None;
         let is_long = self.is_long_step(records);
 
-        while run.len() < RECORDS_PER_STEP
-            && wanted.max(plain_bytes) < BYTES_PER_STEP
-            && done < records.len()
+        while batch.changes.len() < RECORDS_PER_STEP
+            && batch.wanted_bytes.max(plain_bytes) < BYTES_PER_STEP
+            && batch.encoded_bytes < records.len()
         {
             // The next call handles a record of another kind first.
-            let Ok((record, length)) = Record::decode(&records[done..]) else {
+            let Ok((record, length)) = Record::decode(&records[batch.encoded_bytes..]) else {
                 break;
             };
             // Such a patch must begin a call of its own, so that the caller sees it in
@@ -768,7 +740,7 @@ impl IncomingSlots {
                 self.discard_parts(&key);
             }
 
-            wanted += match record {
+            batch.wanted_bytes += match record {
                 Record::Entry {
                     attributes, value, ..
                 } => {
@@ -783,15 +755,11 @@ impl IncomingSlots {
                 plain_bytes += value.head.plain_bytes;
             }
 
-            run.push((key, change));
-            done += length;
+            batch.changes.push((key, change));
+            batch.encoded_bytes += length;
         }
 
-        Ok(Batch {
-            changes: run,
-            encoded_bytes: done,
-            wanted_bytes: wanted,
-        })
+        Ok(batch)
     }
 
     /// Applies a batch under one hold of its shard's lock, and returns the length of its records.
@@ -819,7 +787,7 @@ impl IncomingSlots {
             prefetch_keys(db, batch.changes.iter().map(|(key, _)| key.hashed));
         }
         for (key, change) in batch.changes {
-            let target = self.hidden_key(db, &key)?;
+            let target = HiddenKey::new(db, &key)?;
             let is_applied = match change {
                 IncomingChange::Entry(entry) => {
                     self.entries += 1;
@@ -927,7 +895,16 @@ struct HiddenKey<'a> {
     key: &'a Key<'a>,
 }
 
-impl HiddenKey<'_> {
+impl<'a> HiddenKey<'a> {
+    /// Fails unless the slot is hidden. The node may have become its owner since the record was
+    /// decoded.
+    fn new(db: &'a mut Db, key: &'a Key<'a>) -> Result<Self, ApplyError> {
+        if !db.observers.is_hidden(key.hashed.slot) {
+            return Err(ApplyError::UnexpectedSlot(key.slot));
+        }
+        Ok(Self { db, key })
+    }
+
     /// Takes the value out of the entry; `None` if the key does not exist.
     fn take_value(self) -> Option<Value> {
         let Self { db, key } = self;
@@ -943,33 +920,27 @@ impl HiddenKey<'_> {
         }
 
         let found = db.peek(key);
-        let is_live = |IncomingEntry {
-                           meta, attributes, ..
-                       }: &IncomingEntry<'_>| {
-            Freshness::of(meta.expires_at_ms, || attributes.stale_seconds(), now_ms)
-                != Freshness::Expired
+        let is_live = |entry: &IncomingEntry<'_>| {
+            let stale_seconds = || entry.attributes.stale_seconds();
+            Freshness::of(entry.meta.expires_at_ms, stale_seconds, now_ms) != Freshness::Expired
         };
         // The next change from a primary may prolong the TTL, so a replica removes expired keys
         // late.
         let live = incoming
             .filter(|entry| is_live(entry) || db.observers.is_replica_slot(key.hashed.slot))
             .and_then(|entry| entry.for_key(db, key));
-        let Some(IncomingEntry {
-            meta,
-            attributes,
-            value,
-        }) = live
-        else {
+        let Some(entry) = live else {
             if let Some(found) = found {
                 db.remove(key.hashed, found);
             }
             return Ok(());
         };
 
+        let meta = entry.meta;
         let metadata = Metadata {
             expires_at_ms: meta.expires_at_ms,
             raw: meta.raw,
-            attributes,
+            attributes: entry.attributes,
         };
 
         // Most entries are replaced in their cell, so the next look-up need not search the index.
@@ -983,7 +954,7 @@ impl HiddenKey<'_> {
             frequency: meta.frequency,
             accessed_ms: meta.accessed_ms,
         };
-        db.put_transferred(key, found, value, metadata, stats, now_ms)?;
+        db.put_transferred(key, found, entry.value, metadata, stats, now_ms)?;
         db.sweep_after_edit();
         Ok(())
     }

@@ -228,15 +228,10 @@ impl ReplicationLog {
     /// Drops the changes of slots that are not logged any more. If such a slot returns to this
     /// node, a replica that lags must not receive its old changes.
     pub(super) fn drop_unlogged_changes(&mut self) {
-        let Self {
-            slots,
-            records,
-            sealed,
-            ..
-        } = self;
-        let is_logged = |slot: LocalSlot| slots[slot.index()] != NOT_LOGGED;
-        if let Some(kept) = filtered(records, is_logged) {
-            *records = kept;
+        let sealed = &mut self.sealed;
+        let is_logged = |slot: LocalSlot| self.slots[slot.index()] != NOT_LOGGED;
+        if let Some(kept) = filtered(&self.records, is_logged) {
+            self.records = kept;
         }
         for changeset in sealed.iter_mut() {
             *changeset = Arc::new(changeset.filtered(is_logged));

@@ -108,7 +108,7 @@ impl BodyKind {
             Self::Compressed => COMPRESSED,
             Self::DeltaOf => DELTA_OF,
             Self::PartOf { is_first, is_last } => {
-                PART_OF | if is_first { IS_FIRST } else { 0 } | if is_last { IS_LAST } else { 0 }
+                PART_OF | flag_if(is_first, IS_FIRST) | flag_if(is_last, IS_LAST)
             }
         }
     }
@@ -403,16 +403,8 @@ impl EntryMeta {
 
     #[inline]
     fn encode_into(&self, attributes: Attributes<'_>, out: &mut Vec<u8>) {
-        let has_attributes = if attributes.is_empty() {
-            0
-        } else {
-            HAS_ATTRIBUTES
-        };
-        let expiry = if self.expires_at_ms.is_some() {
-            HAS_EXPIRY
-        } else {
-            0
-        };
+        let has_attributes = flag_if(!attributes.is_empty(), HAS_ATTRIBUTES);
+        let expiry = flag_if(self.expires_at_ms.is_some(), HAS_EXPIRY);
         // The rules of the receiver decide whether an entry is pinned.
         let queue = if self.queue == Queue::Pinned {
             Queue::None
@@ -475,6 +467,11 @@ impl EntryMeta {
     }
 }
 
+#[inline]
+fn flag_if(is_set: bool, flag: u8) -> u8 {
+    if is_set { flag } else { 0 }
+}
+
 fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -494,9 +491,8 @@ struct RecordReader<'a> {
 
 impl<'a> RecordReader<'a> {
     fn byte(&mut self) -> Result<u8, RecordError> {
-        let (&byte, rest) = self.rest.split_first().ok_or(RecordError::Truncated)?;
-        self.rest = rest;
-        Ok(byte)
+        let byte = self.rest.split_off_first();
+        byte.copied().ok_or(RecordError::Truncated)
     }
 
     fn eight_bytes(&mut self) -> Result<u64, RecordError> {
@@ -533,12 +529,7 @@ impl<'a> RecordReader<'a> {
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], RecordError> {
-        let (taken, rest) = self
-            .rest
-            .split_at_checked(length)
-            .ok_or(RecordError::Truncated)?;
-        self.rest = rest;
-        Ok(taken)
+        self.rest.split_off(..length).ok_or(RecordError::Truncated)
     }
 
     fn bytes(&mut self, max: usize) -> Result<&'a [u8], RecordError> {

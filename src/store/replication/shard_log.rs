@@ -178,12 +178,10 @@ impl Shard {
 
     /// Drops the changesets before a number, which all replicas have applied.
     pub fn release_changesets(&mut self, before: ChangesetNumber) {
-        let Some(db) = self.existing_db_mut(ONLY_DB) else {
-            return;
-        };
-        let Some(log) = db.observers.log_mut() else {
-            return;
-        };
-        db.has_changed |= log.release_changesets(before);
+        if let Some(db) = self.existing_db_mut(ONLY_DB)
+            && let Some(log) = db.observers.log_mut()
+        {
+            db.has_changed |= log.release_changesets(before);
+        }
     }
 }

@@ -5,7 +5,7 @@
 //! [wait](crate::db::Db::delays_write). A write that cannot wait, as in a script, encodes the rest
 //! itself.
 
-use crate::entry::{self, Metadata};
+use crate::entry;
 use crate::entry_table::{EntryTable, ValueBuffer};
 use crate::index::KeyHash;
 use crate::key::Key;
@@ -122,16 +122,12 @@ impl OpenSlot {
             }
         }
 
-        match self {
-            OpenSlot {
-                current: Some(_), ..
-            } => SlotProgress::InRecord,
-            OpenSlot {
-                next_hash: None,
-                preserved,
-                ..
-            } if preserved.keys == 0 => SlotProgress::Done,
-            _ => SlotProgress::BetweenRecords,
+        if self.is_in_record() {
+            SlotProgress::InRecord
+        } else if self.next_hash.is_none() && self.preserved.keys == 0 {
+            SlotProgress::Done
+        } else {
+            SlotProgress::BetweenRecords
         }
     }
 
@@ -234,16 +230,12 @@ fn begin_record(
         dialect, now_ms, ..
     } = *open;
 
-    let Metadata {
-        expires_at_ms,
-        attributes,
-        raw,
-    } = table.metadata(handle);
+    let metadata = table.metadata(handle);
     let idle_seconds = table.idle_seconds(handle, now_ms);
     let counter = KeyMeta::counter_of(entry::queue(cell), entry::frequency(cell));
     let meta = KeyMeta {
-        expires_at_ms,
-        attributes,
+        expires_at_ms: metadata.expires_at_ms,
+        attributes: metadata.attributes,
         idle_seconds,
         accessed_ms: open
             .dictionaries
@@ -252,7 +244,7 @@ fn begin_record(
         // RESTORE takes a counter or an idle time, but not both. So under LRU a counter would cost
         // an imported key its idle time.
         counter: counter.filter(|_| table.clock.is_lfu),
-        raw: raw && open.dictionaries.is_some(),
+        raw: metadata.raw && open.dictionaries.is_some(),
     };
     if meta.has_expired(now_ms) {
         return None;
