@@ -170,17 +170,12 @@ impl Compressor {
     /// Takes over the keyspace's setting. A new dictionary may succeed where the old one has
     /// failed.
     pub(crate) fn set(&mut self, setting: &Setting) {
-        self.bytes_min = match setting {
-            Setting {
-                is_watching: false, ..
-            }
-            | Setting {
-                is_active: false, ..
-            } => usize::MAX,
-            Setting {
-                takes_all: true, ..
-            } => 0,
-            _ => PLAIN_BYTES_MIN,
+        self.bytes_min = if !setting.is_watching || !setting.is_active {
+            usize::MAX
+        } else if setting.takes_all {
+            0
+        } else {
+            PLAIN_BYTES_MIN
         };
         self.setting = setting.clone();
         self.backoffs = [Backoff::default(); CLASSES];

@@ -506,7 +506,7 @@ impl Keyspace {
         for db in shard.dbs_mut() {
             lacking_bytes += db.compressor.unswept.lacking_bytes;
             totals.add(db.table.compressed_totals());
-            written = written + std::mem::take(&mut db.compressor.written);
+            written.add(std::mem::take(&mut db.compressor.written));
         }
 
         let is_outdated =

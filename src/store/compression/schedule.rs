@@ -4,8 +4,6 @@
 //! writes are divided into *windows* of an eighth of a filling. If a window differs much from the
 //! one before, the values have *drifted*.
 
-use std::ops::{Add, Sub};
-
 /// Windows in a filling.
 const WINDOWS: u64 = 8;
 /// Two windows differ if one of their measures does so by this factor.
@@ -51,27 +49,11 @@ impl Written {
         pairs.any(|(own, other)| own.max(other) > own.min(other) * DRIFT_FACTOR)
     }
 
-    fn combine(self, other: Self, operation: fn(u64, u64) -> u64) -> Self {
-        Self {
-            values: operation(self.values, other.values),
-            binary_values: operation(self.binary_values, other.binary_values),
-            plain_bytes: operation(self.plain_bytes, other.plain_bytes),
-            stored_bytes: operation(self.stored_bytes, other.stored_bytes),
-        }
-    }
-}
-
-impl Add for Written {
-    type Output = Self;
-    fn add(self, other: Self) -> Self {
-        self.combine(other, u64::wrapping_add)
-    }
-}
-
-impl Sub for Written {
-    type Output = Self;
-    fn sub(self, other: Self) -> Self {
-        self.combine(other, u64::wrapping_sub)
+    pub(super) fn add(&mut self, other: Self) {
+        self.values += other.values;
+        self.binary_values += other.binary_values;
+        self.plain_bytes += other.plain_bytes;
+        self.stored_bytes += other.stored_bytes;
     }
 }
 
@@ -89,9 +71,9 @@ pub(super) enum Outcome {
 pub(super) struct Schedule {
     /// The Unix time of the last training; `None` before the first.
     trained_ms: Option<u64>,
-    /// The writes since the last training, and those of them before the present window.
+    /// The writes since the last training, and those of them in the present window.
     written: Written,
-    before_window: Written,
+    window: Written,
     /// The last window with the present dictionary.
     last_window: Option<Written>,
     has_drifted: bool,
@@ -107,10 +89,10 @@ pub(super) struct Schedule {
 impl Schedule {
     /// Counts further writes of a keyspace with `used_bytes`.
     pub(super) fn add(&mut self, written: Written, used_bytes: u64) {
-        self.written = self.written + written;
-        let window = self.written - self.before_window;
-        if window.stored_bytes > used_bytes / WINDOWS {
-            self.before_window = self.written;
+        self.written.add(written);
+        self.window.add(written);
+        if self.window.stored_bytes > used_bytes / WINDOWS {
+            let window = std::mem::take(&mut self.window);
             self.has_drifted |= self
                 .last_window
                 .replace(window)

@@ -138,31 +138,28 @@ impl<'a> CompressedValue<'a> {
             .dictionary()
             .expand(self.content, self.plain_bytes(), out);
         if !is_intact {
-            self.compressed_values
-                .has_unreadable
-                .store(true, Ordering::Relaxed);
+            self.report_damage();
         }
         is_intact
     }
 
     /// The hash that the value is; `None` if it is [damaged](Self::expand_into).
     pub(crate) fn expand_hash(self) -> Option<Hash> {
-        if let Value::Hash(hash) = self.expand_value()? {
-            Some(hash)
-        } else {
-            None
+        match self.detached().expand() {
+            Some(Value::Hash(hash)) => Some(hash),
+            Some(_) => None,
+            None => {
+                self.report_damage();
+                None
+            }
         }
     }
 
-    /// As [`Self::expand_hash`], for either type.
-    pub(crate) fn expand_value(self) -> Option<Value> {
-        let value = self.detached().expand();
-        if value.is_none() {
-            self.compressed_values
-                .has_unreadable
-                .store(true, Ordering::Relaxed);
-        }
-        value
+    /// Lets the next sweep look for damaged values.
+    fn report_damage(self) {
+        self.compressed_values
+            .has_unreadable
+            .store(true, Ordering::Relaxed);
     }
 
     /// The value without its entry.

@@ -6,10 +6,10 @@ use crate::compression::codec::{BLOCK_BYTES_MAX, Dictionary};
 use crate::compression::compressor::Compressor;
 use crate::db::Db;
 use crate::key::Key;
-use crate::value::Value;
 use crate::value::compressed::{Compressible, Converter, ElementDictionary, NewForm};
 use crate::value::list::List;
 use crate::value::listpack::{Element, Pack};
+use crate::value::{Value, ValueRef};
 
 /// An entry or element that needs no conversion counts as this many bytes of work.
 pub(in crate::compression) const VISIT_BYTES: usize = 16;
@@ -103,12 +103,7 @@ impl<'a> ElementConverter<'a> {
         }
 
         let list = List::converted(pack, self)?;
-        let saved_bytes = list
-            .as_ref()
-            .compressible()?
-            .compressed()
-            .totals()
-            .saved_bytes();
+        let saved_bytes = ValueRef::List(list.as_ref()).saved_bytes();
         if saved_bytes <= LIST_OVERHEAD_BYTES && !takes_all {
             self.compressor.unswept.futile_bytes += bytes;
             return None;
