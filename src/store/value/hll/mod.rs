@@ -10,8 +10,6 @@
 
 pub mod sparse;
 
-use sparse::RegisterRun;
-
 /// Number of registers. The lowest 14 bits of an element's hash select one.
 pub const REGISTERS: usize = 1 << INDEX_BITS;
 /// Length of a dense HyperLogLog, header included.
@@ -73,15 +71,10 @@ pub fn encoding(bytes: &[u8]) -> Option<HllEncoding> {
 
 /// Creates an empty, sparse HyperLogLog.
 pub fn empty() -> Vec<u8> {
-    let mut bytes = header(1);
-    sparse::push_zeros(&mut bytes, REGISTERS);
-    bytes
-}
-
-fn header(encoding: u8) -> Vec<u8> {
     let mut bytes = vec![0; HEADER_BYTES];
     bytes[..MAGIC.len()].copy_from_slice(MAGIC);
-    bytes[ENCODING_AT] = encoding;
+    bytes[ENCODING_AT] = 1;
+    sparse::push_run(&mut bytes, 0, REGISTERS);
     bytes
 }
 
@@ -165,9 +158,9 @@ pub fn to_dense(bytes: &mut Vec<u8>) -> Result<bool, CorruptHll> {
     }
     dense[ENCODING_AT] = 0;
     let registers = dense.get_mut(HEADER_BYTES..).unwrap_or_default();
-    sparse::walk(bytes, |run, from| {
-        if let RegisterRun::Value(value, length) = run {
-            for index in from..from + length {
+    sparse::walk(bytes, |value, indexes| {
+        if value > 0 {
+            for index in indexes {
                 set(registers, index, value);
             }
         }
@@ -185,9 +178,9 @@ pub fn merge(into: &mut Registers, bytes: &[u8]) -> Result<(), CorruptHll> {
         for_each_dense(bytes, |index, value| into[index] = into[index].max(value));
         return Ok(());
     }
-    sparse::walk(bytes, |run, from| {
-        if let RegisterRun::Value(value, length) = run {
-            for register in &mut into[from..from + length] {
+    sparse::walk(bytes, |value, indexes| {
+        if value > 0 {
+            for register in &mut into[indexes] {
                 *register = value.max(*register);
             }
         }
@@ -203,9 +196,8 @@ pub fn count(bytes: &[u8]) -> Result<u64, CorruptHll> {
     if encoding(bytes) == Some(HllEncoding::Dense) {
         for_each_dense(bytes, |_, value| histogram[usize::from(value)] += 1);
     } else {
-        sparse::walk(bytes, |run, _| match run {
-            RegisterRun::Zeros(length) => histogram[0] += length as u32,
-            RegisterRun::Value(value, length) => histogram[usize::from(value)] += length as u32,
+        sparse::walk(bytes, |value, indexes| {
+            histogram[usize::from(value)] += indexes.len() as u32
         })?;
     }
     Ok(estimate(&histogram))

@@ -9,7 +9,9 @@
 //! Every update produces the same bytes as Redis, so values can move between both.
 
 use super::{CorruptHll, HEADER_BYTES, REGISTERS};
+use smallvec::SmallVec;
 use std::fmt::Write;
+use std::ops::Range;
 
 /// Greatest register value of a run.
 const VALUE_MAX: u8 = 32;
@@ -21,20 +23,9 @@ const ZEROS_MAX: usize = 64;
 const MERGE_RUNS: usize = 5;
 
 /// A run of equal registers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RegisterRun {
-    /// Length of a run of zeros.
-    Zeros(usize),
-    /// Value and length.
-    Value(u8, usize),
-}
-
-impl RegisterRun {
-    fn length(self) -> usize {
-        match self {
-            Self::Zeros(length) | Self::Value(_, length) => length,
-        }
-    }
+struct RegisterRun {
+    value: u8,
+    length: usize,
 }
 
 /// Decodes the run at the start of `bytes` and returns it with its encoded length. A missing second
@@ -42,50 +33,51 @@ impl RegisterRun {
 #[inline]
 fn read(bytes: &[u8]) -> Option<(RegisterRun, usize)> {
     let first = *bytes.first()?;
-    Some(match first {
-        0x00..0x40 => (RegisterRun::Zeros(usize::from(first) + 1), 1),
+    let (value, length, taken) = match first {
+        0x00..0x40 => (0, usize::from(first) + 1, 1),
         0x40..0x80 => {
             let second = bytes.get(1).copied().unwrap_or(0);
-            (
-                RegisterRun::Zeros((usize::from(first & 0x3F) << 8 | usize::from(second)) + 1),
-                2,
-            )
+            let stored = usize::from(first & 0x3F) << 8 | usize::from(second);
+            (0, stored + 1, 2)
         }
-        _ => (
-            RegisterRun::Value((first >> 2 & 0x1F) + 1, usize::from(first & 3) + 1),
-            1,
-        ),
-    })
+        _ => ((first >> 2 & 0x1F) + 1, usize::from(first & 3) + 1, 1),
+    };
+    Some((RegisterRun { value, length }, taken))
 }
 
 fn value_byte(value: u8, length: usize) -> u8 {
     0x80 | (value - 1) << 2 | (length - 1) as u8
 }
 
-/// Appends a run of 1 to 16384 zeros.
-pub(crate) fn push_zeros(bytes: &mut impl Extend<u8>, length: usize) {
-    let stored = length - 1;
-    if length > ZEROS_MAX {
+/// Appends a run, unless it is empty. It has up to 16384 zeros, or up to [`VALUE_RUN_MAX`]
+/// registers with another value.
+pub(super) fn push_run(bytes: &mut impl Extend<u8>, value: u8, length: usize) {
+    let Some(stored) = length.checked_sub(1) else {
+        return;
+    };
+    if value > 0 {
+        bytes.extend([value_byte(value, length)]);
+    } else if length > ZEROS_MAX {
         bytes.extend([0x40 | (stored >> 8) as u8, stored as u8]);
     } else {
         bytes.extend([stored as u8]);
     }
 }
 
-/// Visits every run with the index of its first register.
+/// Visits the value and the registers of every run.
 ///
 /// # Errors
 /// [`CorruptHll`] if the runs do not cover all registers exactly. Some runs may have been visited,
 /// but none beyond the last register.
-pub fn walk(bytes: &[u8], mut visit: impl FnMut(RegisterRun, usize)) -> Result<(), CorruptHll> {
+pub fn walk(bytes: &[u8], mut visit: impl FnMut(u8, Range<usize>)) -> Result<(), CorruptHll> {
     let mut rest = bytes.get(HEADER_BYTES..).unwrap_or_default();
     let mut index = 0;
     while let Some((run, taken)) = read(rest) {
-        if index + run.length() > REGISTERS {
+        if index + run.length > REGISTERS {
             return Err(CorruptHll);
         }
-        visit(run, index);
-        index += run.length();
+        visit(run.value, index..index + run.length);
+        index += run.length;
         rest = rest.get(taken..).unwrap_or_default();
     }
     if index == REGISTERS {
@@ -99,12 +91,12 @@ pub fn walk(bytes: &[u8], mut visit: impl FnMut(RegisterRun, usize)) -> Result<(
 pub fn decode(bytes: &[u8]) -> String {
     let mut text = String::new();
     let mut rest = bytes.get(HEADER_BYTES..).unwrap_or_default();
-    while let Some((run, taken)) = read(rest) {
+    while let Some((RegisterRun { value, length }, taken)) = read(rest) {
         // Writing to memory cannot fail.
-        let _ = match run {
-            RegisterRun::Zeros(length) if taken == 1 => write!(text, "z:{length} "),
-            RegisterRun::Zeros(length) => write!(text, "Z:{length} "),
-            RegisterRun::Value(value, length) => write!(text, "v:{value},{length} "),
+        let _ = match value {
+            0 if taken == 1 => write!(text, "z:{length} "),
+            0 => write!(text, "Z:{length} "),
+            _ => write!(text, "v:{value},{length} "),
         };
         rest = rest.get(taken..).unwrap_or_default();
     }
@@ -141,38 +133,31 @@ pub fn raise(
     let mut first = 0;
     let (run, taken) = loop {
         let (run, taken) = bytes.get(at..).and_then(read).ok_or(CorruptHll)?;
-        if index < first + run.length() {
+        if index < first + run.length {
             break (run, taken);
         }
         before = at;
         at += taken;
-        first += run.length();
+        first += run.length;
     };
     if at + taken > bytes.len() {
         return Err(CorruptHll);
     }
 
-    let left = index - first;
-    let right = first + run.length() - 1 - index;
-    let mut runs = RunBytes::default();
-    match run {
-        RegisterRun::Value(present, _) if present >= value => return Ok(RaiseOutcome::Unchanged),
-        RegisterRun::Value(present, _) => {
-            runs.push_value(present, left);
-            runs.push_value(value, 1);
-            runs.push_value(present, right);
-        }
-        RegisterRun::Zeros(_) => {
-            runs.push_zeros(left);
-            runs.push_value(value, 1);
-            runs.push_zeros(right);
-        }
+    if run.value >= value {
+        return Ok(RaiseOutcome::Unchanged);
     }
 
-    if runs.len > taken && bytes.len() + runs.len - taken > bytes_max {
+    // Up to three runs replace this one, with five bytes together.
+    let mut runs = SmallVec::<[u8; 5]>::new();
+    push_run(&mut runs, run.value, index - first);
+    push_run(&mut runs, value, 1);
+    push_run(&mut runs, run.value, first + run.length - 1 - index);
+
+    if runs.len() > taken && bytes.len() + runs.len() - taken > bytes_max {
         return Ok(RaiseOutcome::NeedsDense);
     }
-    bytes.splice(at..at + taken, runs.bytes.into_iter().take(runs.len));
+    bytes.splice(at..at + taken, runs);
     // The preceding run may have the new value, so the merge starts there.
     merge_equal_runs(bytes, before);
     Ok(RaiseOutcome::Changed)
@@ -184,47 +169,15 @@ fn merge_equal_runs(bytes: &mut Vec<u8>, mut at: usize) {
         let Some((run, taken)) = bytes.get(at..).and_then(read) else {
             return;
         };
-        let next = bytes.get(at + taken..).and_then(read);
-        match (run, next) {
-            (RegisterRun::Value(value, length), Some((RegisterRun::Value(other, more), _)))
-                if value == other && length + more <= VALUE_RUN_MAX =>
-            {
-                bytes.remove(at);
-                bytes[at] = value_byte(value, length + more);
-            }
-            _ => at += taken,
-        }
-    }
-}
-
-/// Replacement for one run: up to three runs, five bytes.
-#[derive(Default)]
-struct RunBytes {
-    bytes: [u8; 5],
-    len: usize,
-}
-
-impl RunBytes {
-    fn push_value(&mut self, value: u8, length: usize) {
-        if length > 0 {
-            self.extend([value_byte(value, length)]);
-        }
-    }
-
-    fn push_zeros(&mut self, length: usize) {
-        if length > 0 {
-            push_zeros(self, length);
-        }
-    }
-}
-
-impl Extend<u8> for RunBytes {
-    fn extend<I: IntoIterator<Item = u8>>(&mut self, bytes: I) {
-        for byte in bytes {
-            if let Some(place) = self.bytes.get_mut(self.len) {
-                *place = byte;
-                self.len += 1;
-            }
+        if let Some((next, _)) = bytes.get(at + taken..).and_then(read)
+            && run.value > 0
+            && run.value == next.value
+            && run.length + next.length <= VALUE_RUN_MAX
+        {
+            bytes.remove(at);
+            bytes[at] = value_byte(run.value, run.length + next.length);
+        } else {
+            at += taken;
         }
     }
 }
