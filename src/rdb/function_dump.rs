@@ -5,7 +5,7 @@
 //! [`DECOMPRESSED_MAX_BYTES`].
 
 use crate::value_dump;
-use larder_store::value::rdb::{DECOMPRESSED_MAX_BYTES, opcode, put_text, take_text};
+use larder_store::value::rdb::{DECOMPRESSED_MAX_BYTES, RdbReader, opcode, put_text};
 
 /// Opcode of the format that only release candidates of Redis 7.0 wrote.
 const LIBRARY_PRERELEASE: u8 = 246;
@@ -41,22 +41,21 @@ pub fn write<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
 /// # Errors
 /// [`InvalidFunctionDump`] if the footer, an opcode or a source is invalid.
 pub fn read(payload: &[u8]) -> Result<Vec<Vec<u8>>, InvalidFunctionDump> {
-    let (mut rest, _) =
-        value_dump::verify_footer(payload).map_err(|_| InvalidFunctionDump::Footer)?;
+    let (body, _) = value_dump::verify_footer(payload).map_err(|_| InvalidFunctionDump::Footer)?;
+    let mut reader = RdbReader::new(body);
     let mut sources = Vec::new();
     let mut left_bytes = DECOMPRESSED_MAX_BYTES;
-    while let Some((kind, body)) = rest.split_first() {
-        match *kind {
+    while let Ok(kind) = reader.byte() {
+        match kind {
             opcode::FUNCTION => {}
             LIBRARY_PRERELEASE => return Err(InvalidFunctionDump::Prerelease),
             _ => return Err(InvalidFunctionDump::UnexpectedType),
         }
-        rest = body;
-        let source = take_text(&mut rest).map_err(|_| InvalidFunctionDump::Source)?;
+        let source = reader.string().map_err(|_| InvalidFunctionDump::Source)?;
         left_bytes = left_bytes
             .checked_sub(source.len())
             .ok_or(InvalidFunctionDump::Source)?;
-        sources.push(source);
+        sources.push(source.into_owned());
     }
     Ok(sources)
 }

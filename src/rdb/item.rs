@@ -182,10 +182,7 @@ fn read_item<'a>(reader: &mut RdbReader<'a>, format: Format) -> Result<Item<'a>,
                 meta.expires_at_ms = Some(reader.ms()?.cast_signed().max(0).cast_unsigned())
             }
             opcode::EXPIRY_SECONDS => {
-                let seconds = reader
-                    .take(size_of::<u32>())?
-                    .try_into()
-                    .map_or(0, u32::from_le_bytes);
+                let seconds = u32::from_le_bytes(reader.array()?);
                 meta.expires_at_ms = Some(u64::from(seconds) * 1000);
             }
             opcode::IDLE => meta.idle_seconds = reader.number()?,

@@ -13,13 +13,7 @@ pub fn compressed_value<'a>(
     key: &KeyRecord<'a>,
     dictionaries: &'a Dictionaries,
 ) -> Option<DetachedValue<'a>> {
-    let mut reader = RdbReader::new(key.body);
-    dictionaries.value(
-        reader
-            .length()
-            .and_then(|length| reader.take(length))
-            .ok()?,
-    )
+    dictionaries.value(RdbReader::new(key.body).take_with_length().ok()?)
 }
 
 /// Returns a batch with plain values in place of the compressed ones. `dictionaries` collects those

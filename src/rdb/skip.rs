@@ -87,6 +87,11 @@ fn pair(reader: &mut RdbReader<'_>) -> Skipped {
 
 fn stream(reader: &mut RdbReader<'_>, kind: u8) -> Skipped {
     let has_meta = kind >= kind::STREAM_LISTPACKS_2;
+    let consumer_times = if kind >= kind::STREAM_LISTPACKS_3 {
+        2
+    } else {
+        1
+    };
     let raw_id = |reader: &mut RdbReader<'_>| reader.skip(ID_BYTES);
     each(reader, pair)?;
     // The length and the last ID; then two more IDs and the number of added entries.
@@ -101,14 +106,7 @@ fn stream(reader: &mut RdbReader<'_>, kind: u8) -> Skipped {
         })?;
         each(group, |consumer| {
             consumer.skip_string()?;
-            words(
-                consumer,
-                if kind >= kind::STREAM_LISTPACKS_3 {
-                    2
-                } else {
-                    1
-                },
-            )?;
+            words(consumer, consumer_times)?;
             each(consumer, raw_id)
         })?;
         if kind >= kind::STREAM_LISTPACKS_5 {

@@ -9,8 +9,9 @@ use crate::entry_table::EntryTable;
 use crate::expiry::index::ExpiryIndex;
 use crate::memory::arena::Handle;
 use crate::memory::object::ObjectTable;
-use crate::value::hash::Hash;
-use crate::value::{Collection, PackedEncoding, Value};
+use crate::value::hash::HashRef;
+use crate::value::listpack::Pack;
+use crate::value::{PackedEncoding, Value};
 
 /// When the first field of an entry's hash expires, in Unix ms; `None` if no field does.
 #[inline(always)]
@@ -32,7 +33,7 @@ fn next_field_expiry_in(cell: &[u8], objects: &ObjectTable) -> Option<u64> {
             if encoding != PackedEncoding::HashWithTtl {
                 return None;
             }
-            Hash::packed_reference(encoding, bytes).next_expiry_ms()
+            HashRef::WithTtl(Pack::from_trusted(bytes)).next_expiry_ms()
         }
         EntryKind::Object => match &objects.get(entry::object_number(cell))?.value {
             Value::Hash(hash) => hash.as_ref().next_expiry_ms(),

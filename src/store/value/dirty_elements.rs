@@ -2,8 +2,8 @@
 //!
 //! Sets, hashes and sorted sets in their large form carry a [`DirtyElements`], and so do streams.
 //! It is empty and costs one branch per change until
-//! [`start_tracking`](DirtyElements::start_tracking). Lists track changes on their own
-//! (`list/quicklist/edit.rs`).
+//! [`start_tracking`](Trackers::start_tracking). The [`Trackers`] of a list record chunks
+//! instead (`list/quicklist/edit.rs`).
 //!
 //! Only names are recorded; the sender looks up the current elements. A collection that is replaced
 //! or copied is not tracked. A tracker also ends when its names exceed the bounds of `DirtyKeys`.
@@ -27,14 +27,18 @@ impl Tracker {
     pub const ALL: [Self; 2] = [Self::Log, Self::Copy];
 }
 
-/// Changed element names, one set for each tracker.
+/// The trackers of a collection, each with its record of the changes. There are usually none, so
+/// that a change costs one branch. A clone has none.
 #[derive(Debug, Default)]
-pub struct DirtyElements(Option<Box<[Option<TrackedNames>; Tracker::ALL.len()]>>);
+pub(crate) struct Trackers<T>(Option<Box<[Option<Tracked<T>>; Tracker::ALL.len()]>>);
+
+/// Changed element names, one set for each tracker.
+pub(crate) type DirtyElements = Trackers<DirtyKeys>;
 
 #[derive(Debug)]
-struct TrackedNames {
+struct Tracked<T> {
     id: TrackerId,
-    names: DirtyKeys,
+    changes: T,
 }
 
 /// Identifies a tracker of a collection, unique within this process.
@@ -50,18 +54,63 @@ impl TrackerId {
     }
 }
 
-impl Clone for DirtyElements {
+impl<T> Clone for Trackers<T> {
     fn clone(&self) -> Self {
-        Self::default()
+        Self(None)
+    }
+}
+
+impl<T> Trackers<T> {
+    /// Starts tracking with this record. It replaces the previous tracker with the same purpose.
+    pub(crate) fn start_with(&mut self, tracker: Tracker, id: TrackerId, changes: T) {
+        self.0.get_or_insert_default()[tracker as usize] = Some(Tracked { id, changes });
+    }
+
+    /// The current tracker with this purpose, if there is one.
+    pub(crate) fn tracker(&self, tracker: Tracker) -> Option<TrackerId> {
+        Some(self.0.as_ref()?[tracker as usize].as_ref()?.id)
+    }
+
+    /// Whether there is any tracker.
+    #[inline]
+    pub(crate) fn is_tracked(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// The record of a tracker; `None` if that does not track the collection.
+    pub(crate) fn get(&self, id: TrackerId) -> Option<&T> {
+        let mut trackers = self.0.as_ref()?.iter().flatten();
+        Some(&trackers.find(|tracked| tracked.id == id)?.changes)
+    }
+
+    /// Like [`get`](Self::get), but mutable.
+    pub(crate) fn get_mut(&mut self, id: TrackerId) -> Option<&mut T> {
+        let mut trackers = self.0.as_mut()?.iter_mut().flatten();
+        Some(&mut trackers.find(|tracked| tracked.id == id)?.changes)
+    }
+
+    /// The records of all trackers.
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        let places = self.0.iter_mut().flat_map(|trackers| trackers.iter_mut());
+        places.flatten().map(|tracked| &mut tracked.changes)
+    }
+
+    /// Ends a tracker and frees its record.
+    pub(crate) fn stop_tracking(&mut self, tracker: Tracker) {
+        if let Some(trackers) = &mut self.0 {
+            trackers[tracker as usize] = None;
+            self.release_idle();
+        }
+    }
+
+    /// Frees the memory if no tracker is left.
+    fn release_idle(&mut self) {
+        self.0
+            .take_if(|trackers| trackers.iter().all(Option::is_none));
     }
 }
 
 impl DirtyElements {
-    /// A set that tracks nothing.
-    pub const fn new() -> Self {
-        Self(None)
-    }
-
     /// Records that an element was added, changed or removed. Does nothing if the collection is not
     /// tracked.
     #[inline]
@@ -76,8 +125,8 @@ impl DirtyElements {
         let Some(trackers) = &mut self.0 else { return };
         for tracker in trackers.iter_mut() {
             if let Some(tracked) = tracker {
-                tracked.names.record(name);
-                if tracked.names.is_overflowed() {
+                tracked.changes.record(name);
+                if tracked.changes.is_overflowed() {
                     *tracker = None;
                 }
             }
@@ -85,24 +134,10 @@ impl DirtyElements {
         self.release_idle();
     }
 
-    /// Frees the memory if no tracker is left.
-    fn release_idle(&mut self) {
-        if self
-            .0
-            .as_ref()
-            .is_some_and(|trackers| trackers.iter().all(Option::is_none))
-        {
-            self.0 = None;
-        }
-    }
-
     /// Starts tracking with an empty set. The previous tracker with the same purpose, if any, loses
     /// its names.
     pub(crate) fn start_tracking(&mut self, tracker: Tracker, id: TrackerId) {
-        self.0.get_or_insert_default()[tracker as usize] = Some(TrackedNames {
-            id,
-            names: DirtyKeys::default(),
-        });
+        self.start_with(tracker, id, DirtyKeys::default());
     }
 
     /// Starts all trackers of another set here, with empty sets. Returns whether there are any.
@@ -115,55 +150,26 @@ impl DirtyElements {
         self.is_tracked()
     }
 
-    /// The current tracker with this purpose, if there is one.
-    pub(crate) fn tracker(&self, tracker: Tracker) -> Option<TrackerId> {
-        let tracked = self.0.as_ref()?[tracker as usize].as_ref();
-        tracked.map(|tracked| tracked.id)
-    }
-
-    /// Whether there is any tracker.
-    #[inline]
-    pub(crate) fn is_tracked(&self) -> bool {
-        self.0.is_some()
-    }
-
     /// Number of recorded names that [`take`](Self::take) has not removed. `None` unless every
     /// change since the tracker started was recorded.
     pub(crate) fn changed_len(&self, id: TrackerId) -> Option<usize> {
-        let mut trackers = self.0.as_ref()?.iter().flatten();
-        trackers
-            .find(|tracked| tracked.id == id)
-            .map(|tracked| tracked.names.len())
+        self.get(id).map(DirtyKeys::len)
     }
 
     /// Removes and returns one name. Each changed name is recorded once.
-    pub fn take(&mut self, id: TrackerId) -> Option<Box<[u8]>> {
-        let mut trackers = self.0.as_mut()?.iter_mut().flatten();
-        trackers
-            .find(|tracked| tracked.id == id)?
-            .names
-            .take(1)
-            .keys
-            .pop()
+    pub(crate) fn take(&mut self, id: TrackerId) -> Option<Box<[u8]>> {
+        self.get_mut(id)?.take(1).keys.pop()
     }
 
     /// Heap memory of the trackers and their names.
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.0.as_ref().map_or(0, |trackers| {
             size_of_val(&**trackers)
                 + trackers
                     .iter()
                     .flatten()
-                    .map(|tracked| tracked.names.bytes())
+                    .map(|tracked| tracked.changes.bytes())
                     .sum::<usize>()
         })
-    }
-
-    /// Ends a tracker and frees its names.
-    pub(crate) fn stop_tracking(&mut self, tracker: Tracker) {
-        if let Some(trackers) = &mut self.0 {
-            trackers[tracker as usize] = None;
-            self.release_idle();
-        }
     }
 }

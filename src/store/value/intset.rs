@@ -48,8 +48,7 @@ impl<'a> Ints<'a> {
         }
         let ints = Self::from_trusted(bytes);
         ints.iter()
-            .zip(ints.iter().skip(1))
-            .all(|(one, next)| one < next)
+            .is_sorted_by(|one, next| one < next)
             .then_some(ints)
     }
 

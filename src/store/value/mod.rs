@@ -18,8 +18,8 @@
 //! rdb                            values in RDB format
 //! ```
 //!
-//! To add a type, create its module, implement [`Collection`] there and add a line to `types!`
-//! below.
+//! To add a type, create its module, implement [`Collection`] and `as_ref` there, and add a line to
+//! `types!` below.
 
 pub mod compressed;
 pub mod digest;
@@ -44,6 +44,8 @@ use bytes::Bytes;
 use crate::memory::size_class::allocated_bytes;
 use crate::value::compressed::Compressible;
 use crate::value::dirty_elements::{DirtyElements, Tracker, TrackerId};
+use crate::value::intset::Ints;
+use crate::value::listpack::Pack;
 
 /// The expiration of a key or hash field whose value is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,6 +160,19 @@ impl PackedEncoding {
             Self::SortedSet => ValueType::SortedSet,
         }
     }
+
+    /// Whether untrusted bytes are a valid, non-empty value in this encoding.
+    fn check(self, bytes: &[u8]) -> bool {
+        let pack = || Pack::from_untrusted(bytes).filter(|pack| !pack.is_empty());
+        match self {
+            Self::List => pack().is_some(),
+            Self::Hash => pack().is_some_and(|pack| hash::is_hash(pack, false)),
+            Self::HashWithTtl => pack().is_some_and(|pack| hash::is_hash(pack, true)),
+            Self::Set => pack().is_some_and(set::is_set),
+            Self::Intset => Ints::from_untrusted(bytes).is_some(),
+            Self::SortedSet => pack().is_some_and(zset::is_sorted_set),
+        }
+    }
 }
 
 /// The value types of Redis.
@@ -216,14 +231,8 @@ pub trait Collection: Clone + Debug + Default {
     fn into_packed(self) -> Option<Vec<u8>>;
     /// Wraps packed bytes without validation. `encoding` must belong to this type.
     fn from_packed(encoding: PackedEncoding, bytes: Vec<u8>) -> Self;
-    /// Whether untrusted bytes are a valid, non-empty value in this encoding.
-    fn check(encoding: PackedEncoding, bytes: &[u8]) -> bool;
     /// Frees spare capacity of a packed value.
     fn shrink(&mut self);
-    /// Borrows the value for reading.
-    fn reference(&self) -> Self::Ref<'_>;
-    /// Wraps borrowed packed bytes without validation.
-    fn packed_reference(encoding: PackedEncoding, bytes: &[u8]) -> Self::Ref<'_>;
     /// The name that OBJECT ENCODING returns.
     fn encoding(reference: Self::Ref<'_>) -> &'static str;
 }
@@ -273,7 +282,7 @@ macro_rules! types {
             pub fn as_ref(&self) -> ValueRef<'_> {
                 match self {
                     Self::Str(bytes) => ValueRef::Str(bytes),
-                    $(Self::$name(value) => ValueRef::$name(value.reference()),)*
+                    $(Self::$name(value) => ValueRef::$name(value.as_ref()),)*
                 }
             }
 
@@ -333,11 +342,7 @@ macro_rules! types {
 
             /// Copies untrusted packed bytes. Returns `None` if they are invalid.
             pub fn checked(encoding: PackedEncoding, bytes: &[u8]) -> Option<Self> {
-                let is_one = match encoding.value_type() {
-                    $(ValueType::$name => <$owned>::check(encoding, bytes),)*
-                    _ => false,
-                };
-                is_one.then(|| Self::from_packed(encoding, bytes.to_vec()))
+                encoding.check(bytes).then(|| Self::from_packed(encoding, bytes.to_vec()))
             }
 
             /// Frees spare capacity of a packed value.
@@ -351,15 +356,6 @@ macro_rules! types {
         }
 
         impl<'a> ValueRef<'a> {
-            /// Wraps borrowed packed bytes without validation.
-            #[inline]
-            pub fn from_packed(encoding: PackedEncoding, bytes: &'a [u8]) -> Self {
-                match encoding.value_type() {
-                    $(ValueType::$name => Self::$name(<$owned>::packed_reference(encoding, bytes)),)*
-                    _ => Self::Str(bytes),
-                }
-            }
-
             /// The type of the value.
             #[inline]
             pub fn value_type(self) -> ValueType {
@@ -413,11 +409,25 @@ types! {
 }
 
 impl<'a> ValueRef<'a> {
+    /// Wraps borrowed packed bytes without validation.
+    #[inline]
+    pub fn from_packed(encoding: PackedEncoding, bytes: &'a [u8]) -> Self {
+        let pack = Pack::from_trusted(bytes);
+        match encoding {
+            PackedEncoding::List => Self::List(list::ListRef::Packed(pack)),
+            PackedEncoding::Hash => Self::Hash(hash::HashRef::Packed(pack)),
+            PackedEncoding::HashWithTtl => Self::Hash(hash::HashRef::WithTtl(pack)),
+            PackedEncoding::Set => Self::Set(set::SetRef::Packed(pack)),
+            PackedEncoding::Intset => Self::Set(set::SetRef::Ints(Ints::from_trusted(bytes))),
+            PackedEncoding::SortedSet => Self::SortedSet(zset::SortedSetRef::Packed(pack)),
+        }
+    }
+
     /// The value, if its elements can be compressed one by one.
     #[inline]
     pub(crate) fn compressible(self) -> Option<&'a dyn Compressible> {
         match self {
-            Self::List(list) => list.compressible(),
+            Self::List(list::ListRef::Chunks(chunks)) => Some(chunks),
             Self::Hash(hash::HashRef::Table(table)) => Some(table),
             _ => None,
         }
@@ -450,10 +460,10 @@ impl Value {
     /// The set that records changed elements, for large sets, hashes and sorted sets.
     fn dirty_elements(&mut self) -> Option<&mut DirtyElements> {
         match self {
-            Self::Set(set) => set.dirty_elements(),
-            Self::Hash(hash) => hash.dirty_elements(),
-            Self::SortedSet(set) => set.dirty_elements(),
-            Self::Str(_) | Self::List(_) | Self::Stream(_) => None,
+            Self::Set(set::Set::Table(members)) => Some(&mut members.dirty_elements),
+            Self::Hash(hash::Hash::Table(table)) => Some(&mut table.dirty_elements),
+            Self::SortedSet(zset::SortedSet::Large(large)) => Some(&mut large.dirty_elements),
+            _ => None,
         }
     }
 
@@ -475,7 +485,7 @@ impl Value {
     /// Ends a tracker, and forgets the changes that were not sent.
     pub(crate) fn stop_tracking(&mut self, tracker: Tracker) {
         match self {
-            Self::List(list::List::Chunks(chunks)) => chunks.stop_tracking(tracker),
+            Self::List(list::List::Chunks(chunks)) => chunks.trackers.stop_tracking(tracker),
             Self::Stream(stream) => stream.stop_tracking(tracker),
             other => {
                 if let Some(dirty) = other.dirty_elements() {
@@ -488,7 +498,7 @@ impl Value {
     /// The current tracker with this purpose, if there is one.
     pub(crate) fn tracker(&mut self, tracker: Tracker) -> Option<TrackerId> {
         match self {
-            Self::List(list) => list.chunks_mut()?.tracker(tracker),
+            Self::List(list) => list.chunks_mut()?.trackers.tracker(tracker),
             Self::Stream(stream) => stream.tracker(tracker),
             other => other.dirty_elements()?.tracker(tracker),
         }

@@ -103,12 +103,6 @@ impl DerefMut for SmallBytes {
     }
 }
 
-impl AsRef<[u8]> for SmallBytes {
-    fn as_ref(&self) -> &[u8] {
-        self
-    }
-}
-
 impl PartialEq for SmallBytes {
     fn eq(&self, other: &Self) -> bool {
         **self == **other

@@ -84,7 +84,7 @@ fn add_entry(stream: &mut Stream, ms: u64) {
 
 /// A stream with deleted entries, and a group whose two consumers have all entries pending.
 fn stream() -> Stream {
-    let mut stream = Stream::new();
+    let mut stream = Stream::default();
     let mut group = ConsumerGroup::new(StreamId::new(MEMBERS, 1), Some(MEMBERS));
     let consumers = ["one", "two"].map(|name| {
         group
@@ -813,7 +813,7 @@ fn the_times_of_consumer_groups_are_converted_to_the_clock_of_the_target() {
     for target_ms in [START_MS + 3_600_000, START_MS - 3_600_000] {
         let source = source();
         let target = keyspace(2, Policy::AllkeysLru, 2);
-        let mut small = Box::new(Stream::new());
+        let mut small = Box::<Stream>::default();
         add_entry(&mut small, 2);
         add_busy_group(&mut small);
         let small_name = name("small");

@@ -54,9 +54,14 @@ impl Field<'_> {
     /// Whether the field's TTL has passed, so that readers must not see it.
     #[inline]
     pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
-        self.expires_at_ms
-            .is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
+        is_expired(self.expires_at_ms, now_ms)
     }
+}
+
+/// Whether a field with this expiration time has expired.
+#[inline]
+pub(super) fn is_expired(expires_at_ms: Option<u64>, now_ms: u64) -> bool {
+    expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
 }
 
 #[derive(Clone, Debug)]
@@ -162,14 +167,10 @@ impl FieldRecord {
         if has_ttl != expires_at_ms.is_some() || self.0.len() != value_at + value.len() {
             return false;
         }
-        if let (Some(expires_at_ms), Some(place)) =
-            (expires_at_ms, self.0.get_mut(start..start + EXPIRY_WIDTH))
-        {
-            place.copy_from_slice(&expires_at_ms.to_le_bytes());
+        if let Some(expires_at_ms) = expires_at_ms {
+            self.0[start..start + EXPIRY_WIDTH].copy_from_slice(&expires_at_ms.to_le_bytes());
         }
-        if let Some(place) = self.0.get_mut(value_at..) {
-            place.copy_from_slice(value);
-        }
+        self.0[value_at..].copy_from_slice(value);
         true
     }
 }
@@ -262,7 +263,7 @@ pub struct FieldTable {
     record_bytes: usize,
     pub(super) compressed: CompressedElements,
     /// Names of changed fields, while a migration tracks them.
-    pub dirty_elements: DirtyElements,
+    pub(crate) dirty_elements: DirtyElements,
 }
 
 impl FieldTable {
@@ -322,7 +323,7 @@ impl FieldTable {
             return true;
         };
         let before_ms = record.expires_at_ms();
-        let is_new = before_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms);
+        let is_new = is_expired(before_ms, now_ms);
         let expires_at_ms = update(if is_new { None } else { before_ms });
         if !record.overwrite(value, expires_at_ms) {
             record.release(&mut self.record_bytes, &mut self.compressed);
@@ -408,14 +409,10 @@ impl FieldTable {
     /// share both hash and expiration time may exceed `max`.
     pub fn expire(&mut self, now_ms: u64, max: usize) -> usize {
         let mut removed = 0;
-        while removed < max {
-            let Some((expires_at_ms, hashed)) = self
-                .expiries
-                .first()
-                .filter(|(expires_at_ms, _)| *expires_at_ms <= now_ms)
-            else {
-                break;
-            };
+        while removed < max
+            && let Some((expires_at_ms, hashed)) = self.expiries.first()
+            && expires_at_ms <= now_ms
+        {
             self.expiries.remove(expires_at_ms, hashed);
             let is_it = |record: &FieldRecord| record.expires_at_ms() == Some(expires_at_ms);
             // Removes several fields only if they share hash and expiration time.

@@ -71,9 +71,8 @@ impl Hash {
             _ => return None,
         };
         loop {
-            let mut next = || reader.length().and_then(|length| reader.take(length)).ok();
-            let name = next()?;
-            let value = next()?;
+            let name = reader.take_with_length().ok()?;
+            let value = reader.take_with_length().ok()?;
             match &mut hash {
                 Self::Table(table) => _ = table.set(name, value, 0, |_| None),
                 Self::Packed(pack) | Self::WithTtl(pack) => {

@@ -15,7 +15,7 @@ pub use crate::value::hash::field_table::{Field, FieldTable};
 use super::listpack::{Element, Pack, PackBuf, PackOffset};
 use super::{Collection, PackedEncoding, Thresholds, ValueType};
 use crate::value::ExpiryUpdate;
-use crate::value::dirty_elements::DirtyElements;
+use crate::value::hash::field_table::is_expired;
 use crate::value::hash_table::element_hash;
 use crate::value::relocator::{Paused, Relocator};
 use larder_base::num::IntegerText;
@@ -130,9 +130,7 @@ impl Hash {
             }
             (Self::WithTtl(buf), Some(place)) => {
                 // Readers do not see an expired field, so it counts as new and has no TTL to keep.
-                let is_new = place
-                    .expires_at_ms
-                    .is_some_and(|expires_at_ms| expires_at_ms <= now_ms);
+                let is_new = is_expired(place.expires_at_ms, now_ms);
                 let expires_at_ms =
                     expiry.resolve(|| if is_new { None } else { place.expires_at_ms });
 
@@ -186,11 +184,7 @@ impl Hash {
             Self::Packed(buf) | Self::WithTtl(buf) => {
                 let place = found?;
                 buf.remove(place.at, width);
-                Some(
-                    place
-                        .expires_at_ms
-                        .is_none_or(|expires_at_ms| expires_at_ms > now_ms),
-                )
+                Some(!is_expired(place.expires_at_ms, now_ms))
             }
         }
     }
@@ -213,15 +207,6 @@ impl Hash {
         }
     }
 
-    /// The set that records changed fields; `None` in a listpack.
-    pub(crate) fn dirty_elements(&mut self) -> Option<&mut DirtyElements> {
-        if let Self::Table(table) = self {
-            Some(&mut table.dirty_elements)
-        } else {
-            None
-        }
-    }
-
     /// Shifts every expiration time by `by_ms`, but never to 0. Corrects the clock difference to
     /// the node that sent the hash.
     pub(crate) fn shift_expiry(&mut self, by_ms: i64) {
@@ -230,26 +215,20 @@ impl Hash {
             Self::Packed(_) => {}
             Self::WithTtl(buf) => {
                 let mut shifted = PackBuf::new();
-                let mut elements = buf.as_pack().iter();
-                while let (Some(name), Some(value), Some(expiry)) =
-                    (elements.next(), elements.next(), elements.next())
-                {
+                HashRef::WithTtl(buf.as_pack()).for_each_field(|name, value, expires_at_ms| {
                     shifted.push_back_element(name);
                     shifted.push_back_element(value);
-                    shifted.push_back(
-                        IntegerText::new().format_u64(expiry_of(expiry).map_or(0, later)),
-                    );
-                }
+                    shifted
+                        .push_back(IntegerText::new().format_u64(expires_at_ms.map_or(0, later)));
+                });
                 *buf = shifted;
             }
             Self::Table(table) if table.next_expiry_ms().is_none() => {}
             Self::Table(table) => {
-                let mut timed: Vec<(Box<[u8]>, u64)> = Vec::new();
-                HashRef::Table(table).for_each_field(|name, _, expires_at_ms| {
-                    timed.extend(
-                        expires_at_ms.map(|expires_at_ms| (name.to_vec().into(), expires_at_ms)),
-                    );
-                });
+                let timed: Vec<(Box<[u8]>, u64)> = table
+                    .iter()
+                    .filter_map(|field| Some((field.name.into(), field.expires_at_ms?)))
+                    .collect();
                 for (name, expires_at_ms) in timed {
                     table.set_expiry(&name, Some(later(expires_at_ms)));
                 }
@@ -344,28 +323,9 @@ impl Collection for Hash {
         }
     }
 
-    fn check(encoding: PackedEncoding, bytes: &[u8]) -> bool {
-        is_valid(bytes, encoding == PackedEncoding::HashWithTtl)
-    }
-
     fn shrink(&mut self) {
         if let Self::Packed(buf) | Self::WithTtl(buf) = self {
             buf.shrink();
-        }
-    }
-
-    #[inline]
-    fn reference(&self) -> HashRef<'_> {
-        self.as_ref()
-    }
-
-    #[inline]
-    fn packed_reference(encoding: PackedEncoding, bytes: &[u8]) -> HashRef<'_> {
-        let pack = Pack::from_trusted(bytes);
-        if encoding == PackedEncoding::HashWithTtl {
-            HashRef::WithTtl(pack)
-        } else {
-            HashRef::Packed(pack)
         }
     }
 
@@ -398,9 +358,7 @@ fn expiry_of(element: Element<'_>) -> Option<u64> {
 fn expired_triples(pack: Pack<'_>, now_ms: u64) -> usize {
     let expiry = pack.iter().skip(TRIPLE - 1).step_by(TRIPLE);
     expiry
-        .take_while(|&element| {
-            expiry_of(element).is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
-        })
+        .take_while(|&element| is_expired(expiry_of(element), now_ms))
         .count()
 }
 
@@ -464,15 +422,12 @@ impl<'a> HashRef<'a> {
     pub fn get(self, name: &[u8], now_ms: u64) -> Option<Element<'a>> {
         match self {
             Self::Packed(pack) => {
-                let at = pack.find(pack.first()?, name, PAIR - 1)?;
+                let at = pack.find(name, PAIR - 1)?;
                 Some(pack.get(pack.next(at)?))
             }
             Self::WithTtl(pack) => {
                 let place = self.find_packed(name)?;
-                place
-                    .expires_at_ms
-                    .is_none_or(|expires_at_ms| expires_at_ms > now_ms)
-                    .then(|| pack.get(place.value_at))
+                (!is_expired(place.expires_at_ms, now_ms)).then(|| pack.get(place.value_at))
             }
             Self::Table(table) => {
                 let field = table.get(name).filter(|field| !field.is_expired(now_ms))?;
@@ -488,9 +443,7 @@ impl<'a> HashRef<'a> {
             Self::Packed(_) | Self::WithTtl(_) => self.find_packed(name)?.expires_at_ms,
             Self::Table(table) => table.get(name)?.expires_at_ms,
         };
-        expires_at_ms
-            .is_none_or(|expires_at_ms| expires_at_ms > now_ms)
-            .then_some(expires_at_ms)
+        (!is_expired(expires_at_ms, now_ms)).then_some(expires_at_ms)
     }
 
     /// Calls `each` with the name and value of every field that has not expired.
@@ -504,7 +457,7 @@ impl<'a> HashRef<'a> {
                 }
             }
             _ => self.for_each_field(|name, value, expires_at_ms| {
-                if expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms) {
+                if !is_expired(expires_at_ms, now_ms) {
                     each(name, value);
                 }
             }),
@@ -609,15 +562,11 @@ impl<'a> HashRef<'a> {
         now_ms: u64,
         mut emit: impl FnMut(Element<'_>, Element<'_>),
     ) -> u64 {
-        match self {
-            Self::Packed(_) | Self::WithTtl(_) => {
-                self.for_each_unexpired(now_ms, emit);
-                0
+        self.scan_fields(cursor, count, |name, value, expires_at_ms| {
+            if !is_expired(expires_at_ms, now_ms) {
+                emit(name, value);
             }
-            Self::Table(table) => table.scan(cursor, count, now_ms, |field| {
-                emit(Element::Bytes(field.name), field.value);
-            }),
-        }
+        })
     }
 
     /// Like [`scan`](Self::scan), but includes expired fields and passes expiration times (Unix
@@ -653,43 +602,33 @@ impl<'a> HashRef<'a> {
     /// Finds a field in a listpack, expired or not.
     #[inline]
     fn find_packed(self, name: &[u8]) -> Option<PackedField> {
-        match self {
-            Self::Packed(pack) => {
-                let at = pack.find(pack.first()?, name, PAIR - 1)?;
-                Some(PackedField {
-                    at,
-                    value_at: pack.next(at)?,
-                    expires_at_ms: None,
-                })
-            }
-            Self::WithTtl(pack) => {
-                let at = pack.find(pack.first()?, name, TRIPLE - 1)?;
-                let value_at = pack.next(at)?;
-                Some(PackedField {
-                    at,
-                    value_at,
-                    expires_at_ms: expiry_of(pack.get(pack.next(value_at)?)),
-                })
-            }
-            Self::Table(_) => None,
-        }
+        let (Self::Packed(pack) | Self::WithTtl(pack)) = self else {
+            return None;
+        };
+        let at = pack.find(name, self.width() - 1)?;
+        let value_at = pack.next(at)?;
+        let expires_at_ms = match self {
+            Self::WithTtl(_) => expiry_of(pack.get(pack.next(value_at)?)),
+            _ => None,
+        };
+        Some(PackedField {
+            at,
+            value_at,
+            expires_at_ms,
+        })
     }
 }
 
-/// Validates an untrusted listpack as a hash: complete fields, no duplicates and, with TTLs,
-/// ascending expiration times.
-fn is_valid(bytes: &[u8], with_ttl: bool) -> bool {
-    let Some(pack) = Pack::from_untrusted(bytes) else {
-        return false;
-    };
+/// Validates a listpack as a hash: complete fields, no duplicates and, with TTLs, ascending
+/// expiration times.
+pub(super) fn is_hash(pack: Pack<'_>, with_ttl: bool) -> bool {
     let hash = if with_ttl {
         HashRef::WithTtl(pack)
     } else {
         HashRef::Packed(pack)
     };
 
-    let elements = pack.iter().count();
-    if elements == 0 || !elements.is_multiple_of(hash.width()) {
+    if !pack.len().is_multiple_of(hash.width()) {
         return false;
     }
 

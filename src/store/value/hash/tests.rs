@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::{Hash, HashRef, is_valid};
+use super::{Hash, HashRef};
 use crate::compression::tests::elements::AnyForms;
 use crate::value::ExpiryUpdate;
-use crate::value::{Collection, Thresholds};
+use crate::value::{Collection, PackedEncoding, Thresholds};
 use larder_base::rng::Rng;
 
 type Model = BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
@@ -28,8 +28,12 @@ fn encoding(hash: &Hash) -> &'static str {
 
 fn validate(hash: &Hash) {
     match hash {
-        Hash::Packed(buf) => assert!(hash.is_empty() || is_valid(buf.as_pack().bytes(), false)),
-        Hash::WithTtl(buf) => assert!(hash.is_empty() || is_valid(buf.as_pack().bytes(), true)),
+        Hash::Packed(buf) => {
+            assert!(hash.is_empty() || PackedEncoding::Hash.check(buf.as_pack().bytes()))
+        }
+        Hash::WithTtl(buf) => {
+            assert!(hash.is_empty() || PackedEncoding::HashWithTtl.check(buf.as_pack().bytes()))
+        }
         Hash::Table(table) => table.validate(),
     }
 }

@@ -9,6 +9,7 @@
 use crate::cpu;
 use crate::memory::size_class::size_class;
 use crate::value::relocator::{Paused, Relocator};
+use larder_base::rng::Rng;
 
 /// Most elements of a bucket: positions take nine bits, and `VACANT` reserves one value.
 pub const BUCKET_MAX: usize = 511;
@@ -159,9 +160,7 @@ impl<T> TableBucket<T> {
     fn reindex(&mut self, elements: usize, hasher: &impl Fn(&T) -> u64) {
         self.index = new_index(elements);
         for position in 0..self.items.len() {
-            if let Some(item) = self.items.get(position) {
-                self.link(hasher(item), position);
-            }
+            self.link(hasher(&self.items[position]), position);
         }
     }
 
@@ -239,6 +238,11 @@ impl<T> TableBucket<T> {
             assert_eq!(found.map(|(_, position)| position), Some(position));
         }
     }
+}
+
+/// Picks one of the items, with equal probabilities.
+pub(super) fn pick<'a, T>(items: &'a [T], rng: &mut Rng) -> Option<&'a T> {
+    items.get(rng.below(items.len() as u64) as usize)
 }
 
 /// Seven bits of the hash that select neither a bucket nor an index slot.

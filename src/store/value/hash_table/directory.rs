@@ -8,7 +8,7 @@
 
 use crate::cpu;
 use crate::memory::size_class::size_class;
-use crate::value::hash_table::bucket::{BUCKET_MAX, TableBucket};
+use crate::value::hash_table::bucket::{BUCKET_MAX, TableBucket, pick};
 use crate::value::relocator::{Paused, Relocator};
 use larder_base::rng::Rng;
 
@@ -170,40 +170,24 @@ impl<T> TableDirectory<T> {
         }
     }
 
-    /// Adds an element, which must not exist yet.
+    /// Adds an element, which must not exist yet. Splits buckets until it fits, or puts it into
+    /// `overflow`.
     pub(super) fn insert(&mut self, hash: u64, item: T, hasher: impl Fn(&T) -> u64) {
         self.len += 1;
-        let number = self.number(hash);
-        match self.bucket_mut(number) {
-            Some(bucket) if bucket.items.len() < BUCKET_MAX => {
-                let added = bucket.push(hash, item, &hasher);
-                self.bucket_bytes += added;
-            }
-            _ => {
-                self.insert_splitting(hash, item, &hasher);
-                self.recount_overhead();
-            }
-        }
-    }
-
-    /// Adds an element whose bucket is full: splits buckets until it fits, or puts it into
-    /// `overflow`.
-    fn insert_splitting(&mut self, hash: u64, item: T, hasher: &impl Fn(&T) -> u64) {
         loop {
             let number = self.number(hash);
-            let may_split = self.may_split(number);
-            match self.bucket_mut(number) {
-                Some(bucket) if bucket.items.len() < BUCKET_MAX => {
-                    let added = bucket.push(hash, item, hasher);
-                    self.bucket_bytes += added;
-                    return;
-                }
-                Some(_) if may_split => self.split(number, hasher),
-                _ => {
-                    self.overflow.push(item);
-                    return;
-                }
+            if let Some(bucket) = self.bucket_mut(number)
+                && bucket.items.len() < BUCKET_MAX
+            {
+                self.bucket_bytes += bucket.push(hash, item, &hasher);
+                return;
             }
+            if !self.may_split(number) {
+                self.overflow.push(item);
+                return self.recount_overhead();
+            }
+            self.split(number, &hasher);
+            self.recount_overhead();
         }
     }
 
@@ -244,9 +228,7 @@ impl<T> TableDirectory<T> {
     /// elements.
     pub(super) fn random(&self, rng: &mut Rng) -> Option<&T> {
         if !self.overflow.is_empty() && rng.below(self.len as u64) < self.overflow.len() as u64 {
-            return self
-                .overflow
-                .get(rng.below(self.overflow.len() as u64) as usize);
+            return pick(&self.overflow, rng);
         }
         // Buckets have equally many positions, so rejecting vacant ones keeps the probabilities
         // equal.
@@ -260,9 +242,7 @@ impl<T> TableDirectory<T> {
         let mut numbers = (start..self.buckets).chain(0..start);
         let bucket =
             numbers.find_map(|number| self.bucket(number).filter(|it| !it.items.is_empty()))?;
-        bucket
-            .items
-            .get(rng.below(bucket.items.len() as u64) as usize)
+        pick(&bucket.items, rng)
     }
 
     /// The number of the bucket that a hash belongs to.

@@ -20,7 +20,7 @@ use ahash::RandomState;
 use crate::cpu;
 use crate::memory::size_class::size_class;
 pub use crate::value::hash_table::bucket::BUCKET_MAX;
-use crate::value::hash_table::bucket::TableBucket;
+use crate::value::hash_table::bucket::{TableBucket, pick};
 use crate::value::hash_table::directory::TableDirectory;
 use crate::value::relocator::{Paused, Relocator};
 use larder_base::rng::Rng;
@@ -47,20 +47,16 @@ pub(crate) struct ElementTable<T> {
 }
 
 impl<T> Default for ElementTable<T> {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
-impl<T> ElementTable<T> {
     /// Creates an empty table without allocating.
-    pub(crate) fn new() -> Self {
+    fn default() -> Self {
         Self {
             single: TableBucket::new(0, 0),
             directory: None,
         }
     }
+}
 
+impl<T> ElementTable<T> {
     /// Number of elements.
     #[inline]
     pub(crate) fn len(&self) -> usize {
@@ -172,17 +168,14 @@ impl<T> ElementTable<T> {
 
     /// Removes all elements and frees all memory.
     pub(crate) fn clear(&mut self) {
-        *self = Self::new();
+        *self = Self::default();
     }
 
     /// Picks a random element. Probabilities are equal, unless the table has just lost almost all
     /// elements.
     pub(crate) fn random(&self, rng: &mut Rng) -> Option<&T> {
         match &self.directory {
-            None => self
-                .single
-                .items
-                .get(rng.below(self.single.items.len() as u64) as usize),
+            None => pick(&self.single.items, rng),
             Some(directory) => directory.random(rng),
         }
     }

@@ -21,7 +21,7 @@ fn remove(table: &mut ElementTable<u64>, number: u64) -> Option<u64> {
 #[test]
 fn random_operations_match_a_set() {
     let mut rng = Rng::seeded(21);
-    let mut table = ElementTable::new();
+    let mut table = ElementTable::default();
     let mut model = HashSet::new();
     for round in 0..6u64 {
         // Even rounds grow the table to thousands of elements, odd ones shrink it.
@@ -53,7 +53,7 @@ fn random_operations_match_a_set() {
 fn a_scan_emits_elements_that_stay_exactly_once() {
     for seed in 0..20 {
         let mut rng = Rng::seeded(seed);
-        let mut table = ElementTable::new();
+        let mut table = ElementTable::default();
         let size = 1 + rng.below(6000);
         for number in 0..size {
             insert(&mut table, number);
@@ -96,7 +96,7 @@ fn a_scan_emits_elements_that_stay_exactly_once() {
 #[test]
 fn a_scan_emits_count_elements_until_the_end() {
     for (size, count) in [(3, 2), (300, 50), (5_000, 10), (5_000, 700)] {
-        let mut table = ElementTable::new();
+        let mut table = ElementTable::default();
         for number in 0..size {
             insert(&mut table, number);
         }
@@ -124,7 +124,7 @@ fn a_scan_emits_count_elements_until_the_end() {
 fn random_elements_are_uniform() {
     for size in [1u64, 3, 100, 2000] {
         let mut rng = Rng::seeded(size);
-        let mut table = ElementTable::new();
+        let mut table = ElementTable::default();
         for number in 0..size * 3 {
             insert(&mut table, number);
         }
@@ -147,12 +147,15 @@ fn random_elements_are_uniform() {
             "{size}: {squares}"
         );
     }
-    assert_eq!(ElementTable::<u64>::new().random(&mut Rng::seeded(1)), None);
+    assert_eq!(
+        ElementTable::<u64>::default().random(&mut Rng::seeded(1)),
+        None
+    );
 }
 
 #[test]
 fn elements_with_equal_hashes_are_distinct() {
-    let mut table = ElementTable::new();
+    let mut table = ElementTable::default();
     let same = |_: &u64| 0x1234_5678_9abc_def0;
     for number in 0..2000u64 {
         table.insert(same(&number), number, same);
@@ -181,7 +184,7 @@ fn elements_with_equal_hashes_are_distinct() {
 
 #[test]
 fn the_overhead_per_element_is_small() {
-    let mut table = ElementTable::new();
+    let mut table = ElementTable::default();
     let hash = |item: &[u64; 3]| super::element_hash(&item[0].to_le_bytes());
     for number in 0..200_000u64 {
         let item = [number; 3];

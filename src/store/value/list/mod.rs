@@ -12,7 +12,7 @@
 use std::borrow::Cow;
 
 use crate::cpu;
-use crate::value::compressed::{Compressible, Converter};
+use crate::value::compressed::Converter;
 use crate::value::list::quicklist::{QuickList, QuickListIter};
 use crate::value::listpack::{self, Element, Needle, Pack, PackBuf};
 use crate::value::relocator::{Paused, Relocator};
@@ -164,9 +164,7 @@ impl List {
             Self::Chunks(quicklist) => quicklist,
             Self::Packed(buf) => {
                 let mut quicklist = Box::new(QuickList::default());
-                if !buf.as_pack().is_empty() {
-                    quicklist.push_chunk(buf);
-                }
+                quicklist.push_chunk(buf);
                 quicklist
             }
         }
@@ -308,8 +306,7 @@ impl List {
         let limit = self.split_if_needed(1, text.len(), ChunkLimit::of(thresholds));
         match self {
             Self::Packed(buf) => {
-                let pack = buf.as_pack();
-                let Some(at) = pack.first().and_then(|first| pack.find(first, pivot, 0)) else {
+                let Some(at) = buf.as_pack().find(pivot, 0) else {
                     return false;
                 };
                 match side {
@@ -352,9 +349,7 @@ impl List {
             Self::Packed(buf)
                 if !limit.allows(buf.bytes_len() + bytes, buf.as_pack().len() + count) =>
             {
-                let mut quicklist = QuickList::default();
-                quicklist.push_chunk(std::mem::take(buf));
-                *self = Self::Chunks(Box::new(quicklist));
+                *self = Self::Chunks(std::mem::take(self).into_chunks());
             }
             Self::Chunks(quicklist) if quicklist.is_listpack => {
                 if quicklist.is_single_chunk_within(limit, count, bytes) {
@@ -522,15 +517,6 @@ impl<'a> ListRef<'a> {
             Self::Chunks(quicklist) => quicklist.plain_pack(number),
         })
     }
-
-    /// The quicklist, whose elements can be compressed.
-    #[inline]
-    pub(crate) fn compressible(self) -> Option<&'a dyn Compressible> {
-        match self {
-            Self::Packed(_) => None,
-            Self::Chunks(quicklist) => Some(quicklist),
-        }
-    }
 }
 
 impl Collection for List {
@@ -571,25 +557,10 @@ impl Collection for List {
         Self::Packed(PackBuf::from_vec(bytes))
     }
 
-    fn check(encoding: PackedEncoding, bytes: &[u8]) -> bool {
-        encoding == PackedEncoding::List
-            && Pack::from_untrusted(bytes).is_some_and(|pack| !pack.is_empty())
-    }
-
     fn shrink(&mut self) {
         if let Self::Packed(buf) = self {
             buf.shrink();
         }
-    }
-
-    #[inline]
-    fn reference(&self) -> ListRef<'_> {
-        self.as_ref()
-    }
-
-    #[inline]
-    fn packed_reference(_: PackedEncoding, bytes: &[u8]) -> ListRef<'_> {
-        ListRef::Packed(Pack::from_trusted(bytes))
     }
 
     fn encoding(reference: ListRef<'_>) -> &'static str {

@@ -409,7 +409,7 @@ fn a_copy_is_completed_by_bounded_edits() {
             let Some(chunks) = list.chunks_mut() else {
                 continue;
             };
-            let id = match chunks.tracker(Tracker::Copy) {
+            let id = match chunks.trackers.tracker(Tracker::Copy) {
                 Some(id) => id,
                 None => {
                     let id = chunks.track_changes(Tracker::Copy);

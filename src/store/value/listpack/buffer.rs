@@ -8,8 +8,8 @@
 //! are free. Or `bytes` is empty and stands for a pack without elements.
 
 use super::{
-    BACK_BYTES_MAX, COUNT_UNKNOWN, END, Element, HEADER_BYTES, INTEGER_TEXT_MAX, PACK_BYTES_MAX,
-    Pack, PackOffset, element_len, encode_back_len,
+    BACK_BYTES_MAX, COUNT_UNKNOWN, END, Element, HEADER_BYTES, PACK_BYTES_MAX, Pack, PackOffset,
+    element_len, encode_back_len,
 };
 use crate::cpu;
 use crate::memory::size_class::size_class;
@@ -31,16 +31,11 @@ const FRONT_ROOM_MIN_BYTES: usize = 1024;
 const SHRINK_MIN_BYTES: usize = 2048;
 
 /// An owned listpack, which may have spare room at both ends.
+#[derive(Default)]
 pub struct PackBuf {
     bytes: Vec<u8>,
     /// Offset of the pack in `bytes`.
     start: u32,
-}
-
-impl Default for PackBuf {
-    fn default() -> Self {
-        Self::new()
-    }
 }
 
 impl Clone for PackBuf {
@@ -69,10 +64,9 @@ impl<'a> Encoded<'a> {
     pub(super) fn of(element: Element<'a>) -> Self {
         match element {
             Element::Int(value) => Self::integer(value),
-            Element::Bytes(bytes) if bytes.len() <= INTEGER_TEXT_MAX => {
+            Element::Bytes(bytes) => {
                 parse_i64(bytes).map_or_else(|| Self::string(bytes), Self::integer)
             }
-            Element::Bytes(bytes) => Self::string(bytes),
             Element::Compressed(_) => unreachable!("a listpack takes the text of such an element"),
         }
     }
@@ -97,14 +91,7 @@ impl<'a> Encoded<'a> {
             }
         };
 
-        let (back, back_len) = encode_back_len(front_len + len);
-        Self {
-            front,
-            front_len,
-            content,
-            back,
-            back_len,
-        }
+        Self::new(front, front_len, content)
     }
 
     fn integer(value: i64) -> Self {
@@ -131,11 +118,16 @@ impl<'a> Encoded<'a> {
             _ => wide(0xF4, 8),
         };
 
-        let (back, back_len) = encode_back_len(front_len);
+        Self::new(front, front_len, b"")
+    }
+
+    #[inline]
+    fn new(front: [u8; FRONT_BYTES_MAX], front_len: usize, content: &'a [u8]) -> Self {
+        let (back, back_len) = encode_back_len(front_len + content.len());
         Self {
             front,
             front_len,
-            content: b"",
+            content,
             back,
             back_len,
         }
@@ -203,10 +195,7 @@ impl Appender<'_> {
 impl PackBuf {
     /// Creates an empty pack without allocating.
     pub fn new() -> Self {
-        Self {
-            bytes: Vec::new(),
-            start: 0,
-        }
+        Self::default()
     }
 
     /// Creates an empty pack that can grow to `bytes` without a reallocation.
@@ -342,12 +331,7 @@ impl PackBuf {
 
     #[inline]
     pub fn push_front(&mut self, text: &[u8]) {
-        self.push_front_element(Element::Bytes(text));
-    }
-
-    #[inline]
-    fn push_front_element(&mut self, element: Element<'_>) {
-        let encoded = Encoded::of(element);
+        let encoded = Encoded::of(Element::Bytes(text));
         let behind = self.start as usize + HEADER_BYTES;
         match (self.start as usize).checked_sub(encoded.len()) {
             Some(start) if behind <= self.bytes.len() => {
@@ -381,10 +365,7 @@ impl PackBuf {
     pub(crate) fn take_front(&mut self, emit: impl FnOnce(Element<'_>)) -> bool {
         let pack = self.as_pack();
         let Some(at) = pack.first() else { return false };
-        let elements = pack
-            .bytes()
-            .get(HEADER_BYTES..pack.end())
-            .unwrap_or_default();
+        let elements = pack.encoded_from(HEADER_BYTES);
         let Some(removed) = element_len(elements).filter(|removed| *removed <= elements.len())
         else {
             return false;
@@ -419,14 +400,9 @@ impl PackBuf {
 
     /// Inserts a string behind the element at `at`. Returns the offset of the new element.
     pub(crate) fn insert_after(&mut self, at: PackOffset, text: &[u8]) -> PackOffset {
-        self.insert_after_element(at, Element::Bytes(text))
-    }
-
-    /// Inserts an element behind the one at `at`. Returns the offset of the new element.
-    fn insert_after_element(&mut self, at: PackOffset, element: Element<'_>) -> PackOffset {
         let end = self.as_pack().end();
         let behind = self.as_pack().next(at).map_or(end, PackOffset::offset);
-        self.insert_before_element(PackOffset::of(behind), element)
+        self.insert_before(PackOffset::of(behind), text)
     }
 
     /// Replaces the element at `at` by a string. Returns the offset of the new element.
@@ -466,18 +442,8 @@ impl PackBuf {
     /// Removes up to `count` elements, starting at `at`. Returns the offset of the element behind
     /// them, if there is one.
     pub fn remove(&mut self, at: PackOffset, count: usize) -> Option<PackOffset> {
-        let pack = self.as_pack();
-        let end = pack.end();
-        let mut to = at.offset();
-        let mut removed = 0;
-        while removed < count && to < end {
-            let Some(len) = pack.bytes().get(to..end).and_then(element_len) else {
-                break;
-            };
-            to += len;
-            removed += 1;
-        }
-        self.remove_bytes(at.offset(), to.min(end), removed);
+        let (to, removed) = self.as_pack().skip(at, count);
+        self.remove_bytes(at.offset(), to, removed);
         (at.offset() < self.as_pack().end()).then_some(at)
     }
 
@@ -489,31 +455,16 @@ impl PackBuf {
     /// Moves the element at `at` and all behind it to a new pack.
     pub fn split_off(&mut self, at: PackOffset) -> Self {
         let mut behind = Self::new();
-        let end = self.as_pack().end();
-        let mut count = 0;
-        let mut to = at.offset();
-        while let Some(len) = self.as_pack().bytes().get(to..end).and_then(element_len) {
-            to += len;
-            count += 1;
-        }
-        behind.append_bytes(
-            self.as_pack()
-                .bytes()
-                .get(at.offset()..to.min(end))
-                .unwrap_or_default(),
-            count,
-        );
-        self.remove_bytes(at.offset(), to.min(end), count);
+        let (to, count) = self.as_pack().skip(at, usize::MAX);
+        let elements = self.as_pack().bytes().get(at.offset()..to);
+        behind.append_bytes(elements.unwrap_or_default(), count);
+        self.remove_bytes(at.offset(), to, count);
         behind
     }
 
     /// Appends all elements of another pack.
     pub fn append(&mut self, other: Pack<'_>) {
-        let elements = other
-            .bytes()
-            .get(HEADER_BYTES..other.end())
-            .unwrap_or_default();
-        self.append_bytes(elements, other.len());
+        self.append_bytes(other.encoded_from(HEADER_BYTES), other.len());
     }
 
     #[inline]
@@ -568,22 +519,18 @@ impl PackBuf {
         } else {
             let more = added - removed;
             let room_behind = self.bytes.capacity() - self.bytes.len();
+            let free_in_front = head_is_shorter && Self::keeps_room_in_front(at, len);
             if start >= more && (head_is_shorter || room_behind < more) {
                 self.bytes.copy_within(start..start + at, start - more);
                 self.start -= more as u32;
-            } else if room_behind >= more
-                && !(head_is_shorter && Self::keeps_room_in_front(at, len))
-            {
+            } else if room_behind >= more && !free_in_front {
                 self.open_gap_behind(at + removed, more);
             } else if start + room_behind >= more {
                 // The free space suffices, but it is on the wrong side or divided between both.
-                self.shift(head_is_shorter && Self::keeps_room_in_front(at, len));
+                self.shift(free_in_front);
                 return self.open_gap(at, removed, added);
             } else {
-                self.grow(
-                    len + more,
-                    head_is_shorter && Self::keeps_room_in_front(at, len),
-                );
+                self.grow(len + more, free_in_front);
                 return self.open_gap(at, removed, added);
             }
         }

@@ -27,8 +27,6 @@ const COUNT_UNKNOWN: u16 = u16::MAX;
 const END: u8 = 0xFF;
 /// Longest backward length of an element.
 const BACK_BYTES_MAX: usize = 5;
-/// Longest decimal text of an `i64`.
-const INTEGER_TEXT_MAX: usize = 20;
 
 /// An element of a collection.
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +44,7 @@ impl<'a> Element<'a> {
     pub(crate) fn eq_bytes(self, text: &[u8]) -> bool {
         match self {
             Self::Bytes(bytes) => bytes == text,
-            Self::Int(value) => text.len() <= INTEGER_TEXT_MAX && parse_i64(text) == Some(value),
+            Self::Int(value) => parse_i64(text) == Some(value),
             Self::Compressed(compressed) => compressed.equals(text),
         }
     }
@@ -104,18 +102,6 @@ impl<'a> Element<'a> {
     }
 }
 
-impl<'a> From<&'a [u8]> for Element<'a> {
-    fn from(bytes: &'a [u8]) -> Self {
-        Self::Bytes(bytes)
-    }
-}
-
-impl From<i64> for Element<'_> {
-    fn from(value: i64) -> Self {
-        Self::Int(value)
-    }
-}
-
 fn integer_text_len(value: i64) -> usize {
     let digits = value
         .unsigned_abs()
@@ -135,11 +121,7 @@ impl<'a> Needle<'a> {
     /// Prepares `text` for comparisons.
     #[inline]
     pub fn of(text: &'a [u8]) -> Self {
-        let number = if text.len() <= INTEGER_TEXT_MAX {
-            parse_i64(text)
-        } else {
-            None
-        };
+        let number = parse_i64(text);
         Self { text, number }
     }
 
@@ -240,6 +222,27 @@ impl<'a> Pack<'a> {
         self.0.len().saturating_sub(1).max(HEADER_BYTES)
     }
 
+    /// The encoded elements from this offset on.
+    #[inline]
+    fn encoded_from(self, offset: usize) -> &'a [u8] {
+        self.0.get(offset..self.end()).unwrap_or_default()
+    }
+
+    /// Passes up to `count` elements from `at` on. Returns the offset behind them, and their
+    /// number.
+    #[inline]
+    fn skip(self, at: PackOffset, count: usize) -> (usize, usize) {
+        let mut to = at.offset();
+        let mut skipped = 0;
+        while skipped < count
+            && let Some(len) = element_len(self.encoded_from(to))
+        {
+            to += len;
+            skipped += 1;
+        }
+        (to.min(self.end()), skipped)
+    }
+
     /// Offset of the first element.
     #[inline]
     pub fn first(self) -> Option<PackOffset> {
@@ -324,7 +327,7 @@ impl<'a> Pack<'a> {
     /// Calls `visit` for up to `count` elements, starting at `at`. Returns how many there were.
     #[inline]
     pub fn visit(self, at: PackOffset, count: usize, mut visit: impl FnMut(Element<'a>)) -> usize {
-        let mut rest = self.0.get(at.offset()..self.end()).unwrap_or_default();
+        let mut rest = self.encoded_from(at.offset());
         for visited in 0..count {
             let Some((element, front)) = read(rest) else {
                 return visited;
@@ -335,13 +338,13 @@ impl<'a> Pack<'a> {
         count
     }
 
-    /// Finds the first element from `from` on whose text equals `wanted`. Skips `skip` elements
-    /// after each comparison, for example to compare only the fields of a hash.
+    /// Finds the first element whose text equals `wanted`. Skips `skip` elements after each
+    /// comparison, for example to compare only the fields of a hash.
     #[inline]
-    pub fn find(self, from: PackOffset, wanted: &[u8], skip: usize) -> Option<PackOffset> {
+    pub fn find(self, wanted: &[u8], skip: usize) -> Option<PackOffset> {
         let wanted = Needle::of(wanted);
         let end = self.end();
-        let mut at = from.offset();
+        let mut at = HEADER_BYTES;
         let mut passing = 0;
         while at < end {
             let rest = self.0.get(at..end)?;
@@ -417,23 +420,27 @@ fn read(bytes: &[u8]) -> Option<(Element<'_>, usize)> {
 
 /// Decodes encodings from 0xF0 on: long strings and wide integers.
 fn read_wide(bytes: &[u8], first: u8) -> Option<(Element<'_>, usize)> {
-    let little = |width: usize| -> Option<i64> {
-        let mut wide = [0; 8];
-        // Fills the high bytes, so that the arithmetic shift extends the sign.
-        wide[8 - width..].copy_from_slice(bytes.get(1..=width)?);
-        Some(i64::from_le_bytes(wide) >> (64 - 8 * width))
-    };
+    let integer = |width: usize| Some((read_integer(bytes.get(1..=width)?), 1 + width));
     match first {
         0xF0 => {
             let end = 5 + u32::from_le_bytes(bytes.get(1..5)?.try_into().ok()?) as usize;
             Some((Element::Bytes(bytes.get(5..end)?), end))
         }
-        0xF1 => Some((Element::Int(little(2)?), 3)),
-        0xF2 => Some((Element::Int(little(3)?), 4)),
-        0xF3 => Some((Element::Int(little(4)?), 5)),
-        0xF4 => Some((Element::Int(little(8)?), 9)),
+        0xF1 => integer(2),
+        0xF2 => integer(3),
+        0xF3 => integer(4),
+        0xF4 => integer(8),
         _ => None,
     }
+}
+
+/// Decodes a signed little-endian integer of one to eight bytes.
+#[inline]
+pub(in crate::value) fn read_integer(bytes: &[u8]) -> Element<'static> {
+    let mut wide = [0; 8];
+    // Fills the high bytes, so that the arithmetic shift extends the sign.
+    wide[8 - bytes.len()..].copy_from_slice(bytes);
+    Element::Int(i64::from_le_bytes(wide) >> (64 - 8 * bytes.len()))
 }
 
 /// Total length of the element at the start of `bytes`, backward length included.

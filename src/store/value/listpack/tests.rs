@@ -186,15 +186,15 @@ fn step(rng: &mut Rng, buf: &mut PackBuf, model: &mut Vec<Vec<u8>>) {
 }
 
 fn search(rng: &mut Rng, pack: Pack<'_>, model: &[Vec<u8>]) {
-    let Some(first) = pack.first() else {
+    if pack.first().is_none() {
         return;
-    };
+    }
     let skip = rng.below(3) as usize;
     let wanted = match rng.below(2) {
         0 => any_element(rng),
         _ => model[rng.below(model.len() as u64) as usize].clone(),
     };
-    let found = pack.find(first, &wanted, skip);
+    let found = pack.find(&wanted, skip);
     let expected = (0..model.len())
         .step_by(skip + 1)
         .find(|index| model[*index] == wanted);
@@ -297,7 +297,7 @@ fn invalid_packs_are_rejected_and_never_panic() {
             pack.seek(-2),
             pack.last(),
         );
-        let _ = pack.first().and_then(|at| pack.find(at, b"nowhere", 1));
+        let _ = pack.find(b"nowhere", 1);
         let mut buf = PackBuf::from_vec(bytes);
         buf.push_back(b"z");
         buf.push_front(b"a");

@@ -7,10 +7,9 @@
 //! If the collection does not change, its parts hold each element once. If it does, they hold the
 //! elements that stayed, and [`delta`](super::delta) sends the rest.
 
-use super::write::{FieldLayout, put_element, put_length};
+use super::write::{FieldLayout, put_length};
 use super::{Dialect, MalformedValue, decode, kind};
 use crate::value::ExpiryUpdate;
-use crate::value::hash::HashRef;
 use crate::value::rdb::list_delta;
 use crate::value::rdb::stream_delta::{self, PartBounds};
 use crate::value::stream::Stream;
@@ -85,63 +84,64 @@ pub fn encode_part(
         return Some(PartStart::Chunks(left - 1));
     }
 
+    encode_elements(value, Dialect::Internal, from, out)
+}
+
+/// As [`encode_part`], for a set, hash or sorted set.
+pub(super) fn encode_elements(
+    value: &Value,
+    dialect: Dialect,
+    from: Option<PartStart>,
+    out: &mut Vec<u8>,
+) -> Option<PartStart> {
     if let ValueRef::SortedSet(set) = value.as_ref() {
         return encode_members(set, from, out);
     }
-    let from = if let Some(PartStart::Element(from)) = from {
+    let mut cursor = if let Some(PartStart::Element(from)) = from {
         from
     } else {
         0
     };
-    encode_elements(value, Dialect::Internal, from, out).map(PartStart::Element)
-}
 
-pub(super) fn encode_elements(
-    value: &Value,
-    dialect: Dialect,
-    from: u64,
-    out: &mut Vec<u8>,
-) -> Option<u64> {
     // The number of elements precedes them, but is known only after the scan. So they are collected
     // outside of `out`.
-    let mut head = Vec::new();
     let mut body = Vec::new();
-    let (count, next) = match value.as_ref() {
-        ValueRef::Set(set) => {
-            head.push(kind::SET);
-            let mut count = 0;
-            let mut at = from;
-            loop {
-                at = set.scan(at, elements_per_step(value, set.len()), |member| {
-                    dialect.put_element(&mut body, member);
+    let mut count = 0;
+    loop {
+        cursor = match value.as_ref() {
+            ValueRef::Set(set) => set.scan(cursor, elements_per_step(value, set.len()), |member| {
+                dialect.put_element(&mut body, member);
+                count += 1;
+            }),
+            ValueRef::Hash(hash) => {
+                let layout = FieldLayout::of(hash, dialect);
+                // At time 0 no field has expired.
+                let fields = elements_per_step(value, hash.len(0));
+                hash.scan_fields(cursor, fields, |name, value, expires_at_ms| {
+                    layout.put_field(dialect, &mut body, name, value, expires_at_ms);
                     count += 1;
-                });
-                if at == 0 || is_full(count, &body) {
-                    break (count, (at != 0).then_some(at));
-                }
+                })
             }
+            _ => return None,
+        };
+        if cursor == 0 || count >= PART_ELEMENTS || body.len() >= PART_BYTES {
+            break;
         }
-        ValueRef::Hash(hash) => {
-            let layout = FieldLayout::of(hash, dialect);
-            layout.put_head(&mut head);
-            encode_fields(value, hash, dialect, from, &mut body)
-        }
-        ValueRef::Str(_) | ValueRef::List(_) | ValueRef::SortedSet(_) | ValueRef::Stream(_) => {
-            return None;
-        }
-    };
-
-    if count == 0 {
-        return next;
     }
-    out.extend_from_slice(&head);
-    put_length(out, count);
-    out.extend_from_slice(&body);
-    next
+
+    if count > 0 {
+        match value.as_ref() {
+            ValueRef::Hash(hash) => FieldLayout::of(hash, dialect).put_head(out),
+            _ => out.push(kind::SET),
+        }
+        put_length(out, count as u64);
+        out.extend_from_slice(&body);
+    }
+    (cursor != 0).then_some(PartStart::Element(cursor))
 }
 
 /// Encodes members in ascending order, which is the fastest order for the target to insert.
-pub(super) fn encode_members(
+fn encode_members(
     set: SortedSetRef<'_>,
     from: Option<PartStart>,
     out: &mut Vec<u8>,
@@ -156,11 +156,10 @@ pub(super) fn encode_members(
     let mut body = Vec::new();
     let mut count = 0;
     let mut last = None;
-    while body.len() < PART_BYTES {
-        let Some((member, score)) = members.next() else {
-            break;
-        };
-        put_element(&mut body, member);
+    while body.len() < PART_BYTES
+        && let Some((member, score)) = members.next()
+    {
+        Dialect::Internal.put_element(&mut body, member);
         body.extend_from_slice(&score.to_le_bytes());
         last = Some((score, member));
         count += 1;
@@ -173,42 +172,10 @@ pub(super) fn encode_members(
     (rank + (count as usize) < set.len()).then(|| PartStart::After(score, member.to_vec().into()))
 }
 
-fn encode_fields(
-    value: &Value,
-    hash: HashRef<'_>,
-    dialect: Dialect,
-    from: u64,
-    body: &mut Vec<u8>,
-) -> (u64, Option<u64>) {
-    let mut count = 0;
-    let mut at = from;
-    // At time 0 no field has expired.
-    let fields = hash.len(0);
-    let layout = FieldLayout::of(hash, dialect);
-
-    loop {
-        at = hash.scan_fields(
-            at,
-            elements_per_step(value, fields),
-            |name, value, expires_at_ms| {
-                layout.put_field(dialect, body, name, value, expires_at_ms);
-                count += 1;
-            },
-        );
-        if at == 0 || is_full(count, body) {
-            return (count, (at != 0).then_some(at));
-        }
-    }
-}
-
 /// Elements to request per SCAN step: about one part, by the average element size.
 fn elements_per_step(value: &Value, elements: usize) -> usize {
     let element_bytes = value.plain_bytes() / elements.max(1);
     (PART_BYTES / element_bytes.max(1)).clamp(1, PART_ELEMENTS)
-}
-
-fn is_full(count: u64, body: &[u8]) -> bool {
-    count >= PART_ELEMENTS as u64 || body.len() >= PART_BYTES
 }
 
 /// Appends a part to the elements received so far, with `clock_offset_ms` added to its times.

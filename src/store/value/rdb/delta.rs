@@ -6,7 +6,7 @@
 //!       | LIST_EDIT … | STREAM_PART …   (a number never begins with these bytes)
 //! ```
 
-use super::read::RdbReader;
+use super::read::{RdbReader, require};
 use super::write::{put_length, put_string};
 use super::{MalformedValue, decode, kind};
 use crate::value::ExpiryUpdate;
@@ -177,10 +177,7 @@ impl<'a> CollectionDelta<'a> {
             };
         }
         let is_merged = present.is_none_or(|present| merge(whole, present, &Thresholds::default()));
-        if is_merged {
-            Ok(true)
-        } else {
-            Err(MalformedValue)
-        }
+        require(is_merged)?;
+        Ok(true)
     }
 }

@@ -12,13 +12,12 @@
 //! empty, and only say when the target stores the list.
 
 use super::chunked::PART_BYTES;
-use super::read::{MalformedValue, RdbReader, pack};
+use super::read::{MalformedValue, RdbReader, owned_pack, require};
 use super::write::{put_length, put_string};
 use super::{container, kind};
 use crate::value::dirty_elements::{Tracker, TrackerId};
 use crate::value::list::List;
 use crate::value::list::quicklist::{EditApplier, EditStep};
-use crate::value::listpack::PackBuf;
 
 const SKIP: u8 = 0;
 const KEEP: u8 = 1;
@@ -56,7 +55,7 @@ pub(super) fn encode_first_part(list: &mut List, out: &mut Vec<u8>) {
 pub(super) fn is_copy_behind(list: &mut List) -> bool {
     let changed = list
         .chunks_mut()
-        .and_then(|chunks| chunks.changed_len(chunks.tracker(Tracker::Copy)?));
+        .and_then(|chunks| chunks.changed_len(chunks.trackers.tracker(Tracker::Copy)?));
     changed.is_some_and(|changed| changed > 0)
 }
 
@@ -66,7 +65,7 @@ pub(super) fn encode_edit(list: &mut List, id: TrackerId, out: &mut Vec<u8>) {
         return;
     };
     // Clients read the copy of a replica, so an edit of the log must leave out no chunk.
-    let bytes = if chunks.tracker(Tracker::Log) == Some(id) {
+    let bytes = if chunks.trackers.tracker(Tracker::Log) == Some(id) {
         usize::MAX
     } else {
         PART_BYTES
@@ -112,11 +111,9 @@ fn apply_step(
         SKIP => Ok(applier.skip(reader.length()?)),
         KEEP => Ok(applier.keep(reader.length()?)),
         ADD => {
-            let bytes = reader.string()?;
-            if pack(&bytes)?.is_empty() {
-                return Err(MalformedValue);
-            }
-            applier.add(PackBuf::from_vec(bytes.into_owned()));
+            let pack = owned_pack(reader.string()?)?;
+            require(!pack.as_pack().is_empty())?;
+            applier.add(pack);
             Ok(true)
         }
         _ => Err(MalformedValue),

@@ -31,7 +31,7 @@ mod ziplist;
 
 pub use crate::value::rdb::chunked::{PartStart, append_part, encode_part, needs_parts};
 pub use crate::value::rdb::delta::{CollectionDelta, PartSize, encode_delta};
-pub use read::{DECOMPRESSED_MAX_BYTES, MalformedValue, RdbReader, decode, decode_body, take_text};
+pub use read::{DECOMPRESSED_MAX_BYTES, MalformedValue, RdbReader, decode, decode_body};
 pub use stepwise::{StepStart, encode_step};
 pub use write::{encode, put_length, put_string as put_text};
 

@@ -12,7 +12,7 @@ use crate::value::list::{List, ListEnd};
 use crate::value::listpack::{Element, Pack, PackBuf};
 use crate::value::set::Set;
 use crate::value::zset::{AddOptions, SortedSet, ZaddOutcome};
-use crate::value::{Collection, PackedEncoding, Thresholds, Typed, Value};
+use crate::value::{Collection, PackedEncoding, Thresholds, Typed, Value, ValueRef};
 use larder_base::num::{IntegerText, parse_f64};
 
 /// Limit for all decompressed strings of one value together.
@@ -29,6 +29,12 @@ const SCORE_NEGATIVE_INFINITE: u8 = 255;
 /// The bytes are not a valid value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MalformedValue;
+
+/// Fails unless the input meets a condition.
+#[inline]
+pub(super) fn require(is_met: bool) -> Result<(), MalformedValue> {
+    if is_met { Ok(()) } else { Err(MalformedValue) }
+}
 
 /// Decodes a value from a type byte and a body, which must end with `bytes`.
 ///
@@ -87,22 +93,8 @@ fn read_body(
         _ => return Err(MalformedValue),
     };
 
-    if reader.is_empty() {
-        Ok(value)
-    } else {
-        Err(MalformedValue)
-    }
-}
-
-/// Removes an encoded string from the front of `bytes` and returns it decoded.
-///
-/// # Errors
-/// [`MalformedValue`] if there is no valid string.
-pub fn take_text(bytes: &mut &[u8]) -> Result<Vec<u8>, MalformedValue> {
-    let mut reader = RdbReader::new(bytes);
-    let text = reader.string()?.into_owned();
-    *bytes = reader.rest;
-    Ok(text)
+    require(reader.is_empty())?;
+    Ok(value)
 }
 
 /// A decoded length field.
@@ -194,6 +186,12 @@ impl<'a> RdbReader<'a> {
         Ok(taken)
     }
 
+    /// As [`Self::take`], for as many bytes as the next length says.
+    pub fn take_with_length(&mut self) -> Result<&'a [u8], MalformedValue> {
+        let length = self.length()?;
+        self.take(length)
+    }
+
     /// Passes the next bytes of the slice or the file to `each`.
     #[inline]
     fn pieces(&mut self, length: usize, mut each: impl FnMut(&[u8])) -> Result<(), MalformedValue> {
@@ -201,11 +199,7 @@ impl<'a> RdbReader<'a> {
             return self.take(length).map(&mut each);
         };
         self.is_truncated = read_pieces(file, length, each).is_none();
-        if self.is_truncated {
-            Err(MalformedValue)
-        } else {
-            Ok(())
-        }
+        require(!self.is_truncated)
     }
 
     pub fn skip(&mut self, length: usize) -> Result<(), MalformedValue> {
@@ -222,7 +216,7 @@ impl<'a> RdbReader<'a> {
     }
 
     #[inline]
-    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], MalformedValue> {
+    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], MalformedValue> {
         let Some((array, rest)) = self.rest.split_first_chunk() else {
             return self.array_of_file();
         };
@@ -237,11 +231,8 @@ impl<'a> RdbReader<'a> {
             .file
             .as_mut()
             .is_none_or(|file| file.read_exact(&mut array).is_err());
-        if self.is_truncated {
-            Err(MalformedValue)
-        } else {
-            Ok(array)
-        }
+        require(!self.is_truncated)?;
+        Ok(array)
     }
 
     pub fn byte(&mut self) -> Result<u8, MalformedValue> {
@@ -278,11 +269,8 @@ impl<'a> RdbReader<'a> {
     /// input's length.
     pub(super) fn count(&mut self) -> Result<usize, MalformedValue> {
         let count = self.length()?;
-        if count > self.left() {
-            Err(MalformedValue)
-        } else {
-            Ok(count)
-        }
+        require(count <= self.left())?;
+        Ok(count)
     }
 
     /// Reads eight little-endian bytes: a time in Unix ms.
@@ -353,24 +341,24 @@ impl<'a> RdbReader<'a> {
                 length => parse_f64(&self.bytes(usize::from(length))?).ok_or(MalformedValue)?,
             }
         };
-        if score.is_nan() {
-            Err(MalformedValue)
-        } else {
-            Ok(score)
-        }
+        require(!score.is_nan())?;
+        Ok(score)
     }
 }
 
-pub(super) fn pack(bytes: &[u8]) -> Result<Pack<'_>, MalformedValue> {
+fn pack(bytes: &[u8]) -> Result<Pack<'_>, MalformedValue> {
     Pack::from_untrusted(bytes).ok_or(MalformedValue)
 }
 
+/// Validates a listpack, and takes over its bytes.
+pub(super) fn owned_pack(bytes: Cow<'_, [u8]>) -> Result<PackBuf, MalformedValue> {
+    pack(&bytes)?;
+    Ok(PackBuf::from_vec(bytes.into_owned()))
+}
+
 fn non_empty<T: Collection>(value: T) -> Result<T, MalformedValue> {
-    if value.is_empty() {
-        Err(MalformedValue)
-    } else {
-        Ok(value)
-    }
+    require(!value.is_empty())?;
+    Ok(value)
 }
 
 fn list(
@@ -402,10 +390,7 @@ fn list(
                 node.push_back(&bytes);
                 chunks.push_chunk(node);
             }
-            (kind::LIST_QUICKLIST_2, container::PACKED) => {
-                pack(&bytes)?;
-                chunks.push_chunk(PackBuf::from_vec(bytes.into_owned()));
-            }
+            (kind::LIST_QUICKLIST_2, container::PACKED) => chunks.push_chunk(owned_pack(bytes)?),
             (kind::LIST_QUICKLIST_2, _) => return Err(MalformedValue),
             _ => {
                 let mut node = PackBuf::new();
@@ -434,29 +419,20 @@ fn set(
     if kind == kind::SET {
         let count = reader.count()?;
         for _ in 0..count {
-            if !set.add(&reader.string()?, thresholds) {
-                return Err(MalformedValue);
-            }
+            require(set.add(&reader.string()?, thresholds))?;
         }
         return non_empty(set);
     }
 
     let bytes = reader.string()?;
-    let encoding = if kind == kind::SET_INTSET {
-        PackedEncoding::Intset
+    let (encoding, most) = if kind == kind::SET_INTSET {
+        (PackedEncoding::Intset, thresholds.set_max_intset_entries)
     } else {
-        PackedEncoding::Set
+        (PackedEncoding::Set, thresholds.set_max_listpack_entries)
     };
-    if !Set::check(encoding, &bytes) {
-        return Err(MalformedValue);
-    }
+    require(encoding.check(&bytes))?;
 
-    let packed = Set::packed_reference(encoding, &bytes);
-    let most = if encoding == PackedEncoding::Intset {
-        thresholds.set_max_intset_entries
-    } else {
-        thresholds.set_max_listpack_entries
-    };
+    let packed = Set::of_ref(ValueRef::from_packed(encoding, &bytes)).ok_or(MalformedValue)?;
     if packed.len() <= most {
         return Ok(Set::from_packed(encoding, bytes.into_owned()));
     }
@@ -484,7 +460,7 @@ fn sorted_set(
         }
     } else {
         let bytes = reader.string()?;
-        let mut add = |member: Element<'_>, score: Element<'_>| {
+        let add = |member: Element<'_>, score: Element<'_>| {
             let score = score
                 .as_f64()
                 .filter(|score| !score.is_nan())
@@ -492,9 +468,9 @@ fn sorted_set(
             member.with_bytes(|member| insert(member, score))
         };
         if kind == kind::ZSET_ZIPLIST {
-            for_pairs(ziplist::elements(&bytes)?.into_iter(), &mut add)?;
+            for_pairs(ziplist::elements(&bytes)?, add)?;
         } else {
-            for_pairs(pack(&bytes)?.iter(), &mut add)?;
+            for_pairs(pack(&bytes)?.iter(), add)?;
         }
     }
     non_empty(set)
@@ -502,9 +478,10 @@ fn sorted_set(
 
 /// Passes elements to `each` in pairs. Fails if their number is odd.
 fn for_pairs<'p>(
-    mut elements: impl Iterator<Item = Element<'p>>,
-    each: &mut impl FnMut(Element<'p>, Element<'p>) -> Result<(), MalformedValue>,
+    elements: impl IntoIterator<Item = Element<'p>>,
+    mut each: impl FnMut(Element<'p>, Element<'p>) -> Result<(), MalformedValue>,
 ) -> Result<(), MalformedValue> {
+    let mut elements = elements.into_iter();
     while let Some(first) = elements.next() {
         each(first, elements.next().ok_or(MalformedValue)?)?;
     }
@@ -525,11 +502,7 @@ fn add_field(
         _ => return Err(MalformedValue),
     };
     // At time 0 no field has expired.
-    if hash.set(name, value, expiry, thresholds, 0) {
-        Ok(())
-    } else {
-        Err(MalformedValue)
-    }
+    require(hash.set(name, value, expiry, thresholds, 0))
 }
 
 fn hash(
@@ -548,24 +521,19 @@ fn hash(
         let count = reader.count()?;
         for _ in 0..count {
             // A time is stored as its distance from `first_ms` plus one, so that 0 can mean no TTL.
-            let ttl = if kind == kind::HASH_METADATA {
-                reader.number()?
-            } else {
-                0
-            };
-            let expires_at_ms = if ttl == 0 {
-                0
-            } else {
-                first_ms.checked_add(ttl - 1).ok_or(MalformedValue)?
-            };
+            let mut expires_at_ms = 0;
+            if kind == kind::HASH_METADATA
+                && let ttl @ 1.. = reader.number()?
+            {
+                expires_at_ms = first_ms.checked_add(ttl - 1).ok_or(MalformedValue)?;
+            }
 
             let name = reader.string()?;
             let value = reader.string()?;
-            let expires_at_ms = match kind {
+            if kind == kind::VALKEY_HASH {
                 // Valkey writes -1 for a field without a TTL.
-                kind::VALKEY_HASH => Some(reader.ms()?).filter(|ms| *ms != u64::MAX).unwrap_or(0),
-                _ => expires_at_ms,
-            };
+                expires_at_ms = Some(reader.ms()?).filter(|ms| *ms != u64::MAX).unwrap_or(0);
+            }
             add_field(&mut hash, &name, &value, expires_at_ms, thresholds)?;
             if let Hash::Table(table) = &mut hash
                 && table.heap_bytes() > FLAT_HEAP_BYTES_MAX
@@ -587,21 +555,11 @@ fn hash(
             value.with_bytes(|value| add_field(&mut hash, name, value, expires_at_ms, thresholds))
         })
     };
+    let add_pair = |name, value| add(name, value, 0);
     match kind {
-        kind::HASH_ZIPMAP => {
-            for_pairs(ziplist::zipmap(&bytes)?.into_iter(), &mut |name, value| {
-                add(name, value, 0)
-            })?;
-        }
-        kind::HASH_ZIPLIST => {
-            for_pairs(
-                ziplist::elements(&bytes)?.into_iter(),
-                &mut |name, value| add(name, value, 0),
-            )?;
-        }
-        kind::HASH_LISTPACK => {
-            for_pairs(pack(&bytes)?.iter(), &mut |name, value| add(name, value, 0))?;
-        }
+        kind::HASH_ZIPMAP => for_pairs(ziplist::zipmap(&bytes)?, add_pair)?,
+        kind::HASH_ZIPLIST => for_pairs(ziplist::elements(&bytes)?, add_pair)?,
+        kind::HASH_LISTPACK => for_pairs(pack(&bytes)?.iter(), add_pair)?,
         _ => {
             let mut elements = pack(&bytes)?.iter();
             while let Some(name) = elements.next() {

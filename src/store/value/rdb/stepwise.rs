@@ -1,10 +1,10 @@
 //! Large collections as one RDB value, encoded in several steps. Short steps keep the time under
 //! the shard's lock short. The collection must not change between the first step and the last.
 
-use super::chunked::{PART_BYTES, PartStart, encode_elements, encode_members};
+use super::chunked::{PART_BYTES, PartStart, encode_elements};
 use super::read::RdbReader;
-use super::write::put_length;
-use super::{Dialect, container, encode, kind, streams};
+use super::write::{encode_list, put_length};
+use super::{Dialect, encode, kind, streams};
 use crate::value::{Value, ValueRef};
 
 /// Approximate bytes of one step over a list or stream. Their nodes are only copied.
@@ -35,33 +35,25 @@ pub fn encode_step(
     };
     let is_first = start.is_none();
 
-    let mut part = Vec::new();
-    let cursor = if let Some(PartStart::Element(cursor)) = start {
-        cursor
-    } else {
-        0
-    };
-    let (elements, next) = match value.as_ref() {
-        ValueRef::Set(set) => (
-            set.len(),
-            encode_elements(value, dialect, cursor, &mut part).map(PartStart::Element),
-        ),
+    let elements = match value.as_ref() {
+        ValueRef::Set(set) => set.len(),
         // At time 0 no field has expired.
-        ValueRef::Hash(hash) => (
-            hash.len(0),
-            encode_elements(value, dialect, cursor, &mut part).map(PartStart::Element),
-        ),
-        ValueRef::SortedSet(set) => (set.len(), encode_members(set, start, &mut part)),
+        ValueRef::Hash(hash) => hash.len(0),
+        ValueRef::SortedSet(set) => set.len(),
         ValueRef::Stream(stream) => {
             return streams::encode_from(stream, dialect, node, NODES_BYTES, out)
                 .map(StepStart::Node);
         }
-        ValueRef::List(_) => return encode_nodes(value, dialect, node, out).map(StepStart::Node),
+        ValueRef::List(list) => {
+            return encode_list(list, dialect, node, NODES_BYTES, out).map(StepStart::Node);
+        }
         string @ ValueRef::Str(_) => {
             encode(string, dialect, out);
             return None;
         }
     };
+    let mut part = Vec::new();
+    let next = encode_elements(value, dialect, start, &mut part);
 
     // A part is a small value: the same head as the whole one, its own number of elements, and the
     // elements.
@@ -81,25 +73,4 @@ pub fn encode_step(
         out.extend_from_slice(reader.rest());
     }
     next.map(StepStart::Part)
-}
-
-/// Encodes nodes of a list from the number `from` on. Returns the number of the next one.
-fn encode_nodes(value: &Value, dialect: Dialect, from: usize, out: &mut Vec<u8>) -> Option<usize> {
-    let ValueRef::List(list) = value.as_ref() else {
-        return None;
-    };
-    let mut plain_bytes = 0;
-    if from == 0 {
-        out.push(kind::LIST_QUICKLIST_2);
-        put_length(out, list.pack_count() as u64);
-    }
-    for (number, pack) in (from..).zip(list.packs_from(from)) {
-        put_length(out, container::PACKED);
-        dialect.put_string(out, &pack);
-        plain_bytes += pack.len();
-        if plain_bytes >= NODES_BYTES && number + 1 < list.pack_count() {
-            return Some(number + 1);
-        }
-    }
-    None
 }

@@ -20,7 +20,7 @@
 //! bytes are present.
 
 use super::kind;
-use super::read::{MalformedValue, RdbReader, pack};
+use super::read::{MalformedValue, RdbReader, owned_pack, require};
 use super::streams::{NONE, put_id, read_id, read_raw_id};
 use super::write::{put_length, put_string};
 use crate::value::dirty_elements::TrackerId;
@@ -324,15 +324,8 @@ pub(crate) fn apply(
         match reader.byte()? {
             NODE => {
                 let master = read_raw_id(&mut reader)?;
-                let node = reader.string()?;
-                // `PackBuf::from_vec` trusts its bytes, so they are validated first.
-                pack(&node)?;
-                if !copy
-                    .entries_mut()
-                    .put_node(master, PackBuf::from_vec(node.into_owned()))
-                {
-                    return Err(MalformedValue);
-                }
+                let node = owned_pack(reader.string()?)?;
+                require(copy.entries_mut().put_node(master, node))?;
             }
             NODE_REMOVED => copy.entries_mut().remove_node(read_raw_id(&mut reader)?),
             GROUP_REMOVED => drop(copy.remove_group(&reader.string()?)),
@@ -395,13 +388,8 @@ fn apply_to(
             let id = read_raw_id(reader)?;
             let delivery_ms = local_ms(reader.ms()?);
             let deliveries = reader.number()?;
-            let consumer = usize::try_from(reader.number()?)
-                .ok()
-                .and_then(|place| consumers.get(place));
-            let consumer = consumer
-                .copied()
-                .filter(|id| group.consumer(*id).is_some())
-                .ok_or(MalformedValue)?;
+            let consumer = *consumers.get(reader.length()?).ok_or(MalformedValue)?;
+            require(group.consumer(consumer).is_some())?;
 
             group.assign(
                 id,
@@ -450,7 +438,7 @@ mod tests {
     }
 
     fn joined(parts: &[Vec<u8>]) -> Option<Stream> {
-        let mut whole = Stream::new();
+        let mut whole = Stream::default();
         parts
             .iter()
             .all(|part| apply(&mut whole, part, 0).is_ok())
@@ -463,7 +451,7 @@ mod tests {
             stream_node_max_entries: node_entries,
             ..Thresholds::default()
         };
-        let mut entries = StreamEntries::new();
+        let mut entries = StreamEntries::default();
         let mut ids = Vec::new();
         for _ in 0..rng.below(80) {
             let last = entries.meta().last_id;
@@ -680,7 +668,7 @@ mod tests {
         for seed in 0..600 {
             let mut rng = Rng::seeded(seed);
             let mut stream = random(&mut rng);
-            let mut copy = Stream::new();
+            let mut copy = Stream::default();
             let bounds = PartBounds {
                 bytes: 1 + rng.below(900) as usize,
                 elements: 1 + rng.below(20) as usize,
@@ -720,7 +708,7 @@ mod tests {
 
     #[test]
     fn items_without_group_or_consumer_are_rejected() {
-        let mut stream = Stream::new();
+        let mut stream = Stream::default();
         let id = StreamId::new(1, 0);
         let mut group = ConsumerGroup::new(StreamId::new(2, 0), Some(2));
         let consumer = group.create_consumer(b"consumer", 5).expect("a new name");
@@ -741,7 +729,7 @@ mod tests {
             };
             let mut items = StreamPartWriter::begin(stream.entries().meta(), bounds, &mut bytes);
             put(&mut items, stream.group(b"group").expect("a group"));
-            apply(&mut Stream::new(), &bytes, 0).is_ok()
+            apply(&mut Stream::default(), &bytes, 0).is_ok()
         };
         let enter = |items: &mut StreamPartWriter<'_>, group: &ConsumerGroup| {
             items.enter_group(b"group", group)

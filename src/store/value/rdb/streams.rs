@@ -5,10 +5,9 @@
 //! active time. The fourth adds the IDs of idempotent producers, which are dropped. The fifth adds
 //! pending entries without a consumer, which go to a consumer with an empty name.
 
-use super::read::{MalformedValue, RdbReader};
+use super::read::{MalformedValue, RdbReader, owned_pack, require};
 use super::write::{put_length, put_string};
 use super::{Dialect, kind};
-use crate::value::listpack::{Pack, PackBuf};
 use crate::value::stream::{
     ConsumerGroup, ID_BYTES, LoadedConsumer, Stream, StreamEntries, StreamId, StreamMeta,
 };
@@ -119,11 +118,9 @@ pub(super) fn decode(reader: &mut RdbReader<'_>, kind: u8) -> Result<Stream, Mal
     let mut nodes = Vec::new();
     for _ in 0..count {
         let master = StreamId::from_bytes(&reader.string()?).ok_or(MalformedValue)?;
-        let node = reader.string()?;
-        if Pack::from_untrusted(&node).is_none_or(Pack::is_empty) {
-            return Err(MalformedValue);
-        }
-        nodes.push((master, PackBuf::from_vec(node.into_owned())));
+        let node = owned_pack(reader.string()?)?;
+        require(!node.as_pack().is_empty())?;
+        nodes.push((master, node));
     }
 
     let length = reader.number()?;
@@ -141,9 +138,7 @@ pub(super) fn decode(reader: &mut RdbReader<'_>, kind: u8) -> Result<Stream, Mal
     }
 
     let entries = StreamEntries::from_nodes(nodes, meta).ok_or(MalformedValue)?;
-    if entries.length() != length {
-        return Err(MalformedValue);
-    }
+    require(entries.length() == length)?;
 
     let mut stream = Stream::from_entries(entries);
     let groups = reader.count()?;
@@ -156,9 +151,7 @@ pub(super) fn decode(reader: &mut RdbReader<'_>, kind: u8) -> Result<Stream, Mal
             stream.entries().count_up_to(last_id)
         };
         let group = decode_group(reader, kind, last_id, entries_read)?;
-        if !stream.add_group(&name, group) {
-            return Err(MalformedValue);
-        }
+        require(stream.add_group(&name, group))?;
     }
 
     if kind >= kind::STREAM_LISTPACKS_4 {

@@ -113,7 +113,7 @@ fn streams_survive_a_round_trip() {
         ConsumerGroup, LoadedConsumer, NewId, Stream, StreamEntries, StreamId,
     };
     let thresholds = Thresholds::default();
-    let mut log = StreamEntries::new();
+    let mut log = StreamEntries::default();
     for number in 1..500 {
         let pairs = [(&b"field"[..], &b"value"[..]), (b"number", b"1")];
         log.add(

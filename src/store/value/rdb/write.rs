@@ -3,6 +3,7 @@
 use super::{Dialect, container, kind, lzf, mark, streams, string};
 use crate::value::ValueRef;
 use crate::value::hash::HashRef;
+use crate::value::list::ListRef;
 use crate::value::listpack::Element;
 use crate::value::set::SetRef;
 use crate::value::zset::SortedSetRef;
@@ -44,11 +45,10 @@ impl Dialect {
         }
     }
 
-    /// As [`put_element`], with LZF if this dialect has it.
+    /// As [`Self::put_string`], for the text of an element.
     pub(super) fn put_element(self, out: &mut Vec<u8>, element: Element<'_>) {
-        match element {
-            Element::Int(_) => put_element(out, element),
-            text => text.with_bytes(|bytes| self.put_string(out, bytes)),
+        if !matches!(element, Element::Int(number) if put_integer(out, number)) {
+            element.with_bytes(|bytes| self.put_string(out, bytes));
         }
     }
 
@@ -102,14 +102,7 @@ pub fn encode(value: ValueRef<'_>, dialect: Dialect, out: &mut Vec<u8>) {
             out.push(kind::STRING);
             dialect.put_string(out, bytes);
         }
-        ValueRef::List(list) => {
-            out.push(kind::LIST_QUICKLIST_2);
-            put_length(out, list.pack_count() as u64);
-            for pack in list.packs_from(0) {
-                put_length(out, container::PACKED);
-                dialect.put_string(out, &pack);
-            }
-        }
+        ValueRef::List(list) => _ = encode_list(list, dialect, 0, usize::MAX, out),
         ValueRef::Set(set) => encode_set(set, dialect, out),
         ValueRef::SortedSet(SortedSetRef::Packed(pack)) => {
             out.push(kind::ZSET_LISTPACK);
@@ -126,6 +119,31 @@ pub fn encode(value: ValueRef<'_>, dialect: Dialect, out: &mut Vec<u8>) {
         ValueRef::Hash(hash) => encode_hash(hash, dialect, out),
         ValueRef::Stream(stream) => streams::encode(stream, dialect, out),
     }
+}
+
+/// Encodes about `max_bytes` of a list, from the node with the number `from` on. Returns the number
+/// of the next node, or `None` at the end.
+pub(super) fn encode_list(
+    list: ListRef<'_>,
+    dialect: Dialect,
+    from: usize,
+    max_bytes: usize,
+    out: &mut Vec<u8>,
+) -> Option<usize> {
+    let mut plain_bytes = 0;
+    if from == 0 {
+        out.push(kind::LIST_QUICKLIST_2);
+        put_length(out, list.pack_count() as u64);
+    }
+    for (number, pack) in (from..).zip(list.packs_from(from)) {
+        put_length(out, container::PACKED);
+        dialect.put_string(out, &pack);
+        plain_bytes += pack.len();
+        if plain_bytes >= max_bytes && number + 1 < list.pack_count() {
+            return Some(number + 1);
+        }
+    }
+    None
 }
 
 fn encode_set(set: SetRef<'_>, dialect: Dialect, out: &mut Vec<u8>) {
@@ -252,13 +270,6 @@ pub fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
     if !number.is_some_and(|number| put_integer(out, number)) {
         put_length(out, bytes.len() as u64);
         out.extend_from_slice(bytes);
-    }
-}
-
-/// Encodes the text of an element.
-pub(super) fn put_element(out: &mut Vec<u8>, element: Element<'_>) {
-    if !matches!(element, Element::Int(number) if put_integer(out, number)) {
-        element.with_bytes(|bytes| put_string(out, bytes));
     }
 }
 

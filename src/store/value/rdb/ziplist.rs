@@ -1,7 +1,7 @@
 //! Decodes ziplists and zipmaps, the packed encodings that Redis used before listpacks.
 
-use super::read::MalformedValue;
-use crate::value::listpack::Element;
+use super::read::{MalformedValue, RdbReader, require};
+use crate::value::listpack::{Element, read_integer};
 
 /// Header of a ziplist: total length, offset of the last entry, number of entries.
 const HEADER_BYTES: usize = 10;
@@ -18,83 +18,51 @@ const ZIPMAP_COUNT_MAX: u8 = 254;
 /// # Errors
 /// [`MalformedValue`] if the bytes are not a ziplist.
 pub(crate) fn elements(bytes: &[u8]) -> Result<Vec<Element<'_>>, MalformedValue> {
-    read(bytes).ok_or(MalformedValue)
-}
+    let mut reader = RdbReader::new(bytes.strip_suffix(&[END]).ok_or(MalformedValue)?);
+    let total = u32::from_le_bytes(reader.array()?) as usize;
+    let last = u32::from_le_bytes(reader.array()?) as usize;
+    let count = u16::from_le_bytes(reader.array()?);
+    require(total == bytes.len())?;
 
-fn read(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
-    let total = u32::from_le_bytes(bytes.get(..4)?.try_into().ok()?) as usize;
-    let last = u32::from_le_bytes(bytes.get(4..8)?.try_into().ok()?) as usize;
-    let count = u16::from_le_bytes(bytes.get(8..HEADER_BYTES)?.try_into().ok()?);
-    let (&end, body) = bytes.split_last()?;
-    if total != bytes.len() || end != END || body.len() < HEADER_BYTES {
-        return None;
-    }
     let mut found = Vec::new();
-    let mut at = HEADER_BYTES;
     let mut before = HEADER_BYTES;
     let mut length_before = 0;
-    while at < body.len() {
-        let rest = body.get(at..)?;
-        let (previous, width) = previous_length(rest)?;
-        let (element, taken) = entry(rest.get(width..)?)?;
-        if previous != length_before {
-            return None;
-        }
-        found.push(element);
-        before = at;
-        length_before = width + taken;
-        at += length_before;
+    while let left @ 1.. = reader.left() {
+        require(length(&mut reader)? == length_before)?;
+        found.push(entry(&mut reader)?);
+        before += length_before;
+        length_before = left - reader.left();
     }
     let counted = count == COUNT_UNKNOWN || usize::from(count) == found.len();
-    (counted && last == before).then_some(found)
+    require(counted && last == before)?;
+    Ok(found)
 }
 
-/// Decodes the length of the previous entry. Returns it and its encoded length.
-fn previous_length(bytes: &[u8]) -> Option<(usize, usize)> {
-    match *bytes.first()? {
-        LONG => Some((
-            u32::from_le_bytes(bytes.get(1..5)?.try_into().ok()?) as usize,
-            5,
-        )),
-        END => None,
-        length => Some((usize::from(length), 1)),
+/// Decodes the length of a ziplist's previous entry, or of a string in a zipmap.
+fn length(reader: &mut RdbReader<'_>) -> Result<usize, MalformedValue> {
+    match reader.byte()? {
+        LONG => Ok(u32::from_le_bytes(reader.array()?) as usize),
+        END => Err(MalformedValue),
+        length => Ok(usize::from(length)),
     }
 }
 
-/// Decodes the element behind that length. Returns it and its encoded length.
-fn entry(bytes: &[u8]) -> Option<(Element<'_>, usize)> {
-    let first = *bytes.first()?;
-    let text = |from: usize, length: usize| {
-        let end = from.checked_add(length)?;
-        Some((Element::Bytes(bytes.get(from..end)?), end))
+/// Decodes the element behind the length of the previous entry.
+fn entry<'a>(reader: &mut RdbReader<'a>) -> Result<Element<'a>, MalformedValue> {
+    let first = reader.byte()?;
+    let text_bytes = match first {
+        0x00..0x40 => usize::from(first),
+        0x40..0x80 => usize::from(first & 0x3F) << 8 | usize::from(reader.byte()?),
+        0x80 => u32::from_be_bytes(reader.array()?) as usize,
+        0xC0 => return reader.take(2).map(read_integer),
+        0xD0 => return reader.take(4).map(read_integer),
+        0xE0 => return reader.take(8).map(read_integer),
+        0xF0 => return reader.take(3).map(read_integer),
+        0xFE => return reader.take(1).map(read_integer),
+        0xF1..=0xFD => return Ok(Element::Int(i64::from(first & 0x0F) - 1)),
+        _ => return Err(MalformedValue),
     };
-    let integer = |width: usize| {
-        let mut wide = [0; 8];
-        // Fills the high bytes, so that the arithmetic shift extends the sign.
-        wide[8 - width..].copy_from_slice(bytes.get(1..=width)?);
-        Some((
-            Element::Int(i64::from_le_bytes(wide) >> (64 - 8 * width)),
-            1 + width,
-        ))
-    };
-    match first {
-        0x00..0x40 => text(1, usize::from(first)),
-        0x40..0x80 => text(
-            2,
-            usize::from(first & 0x3F) << 8 | usize::from(*bytes.get(1)?),
-        ),
-        0x80 => text(
-            5,
-            u32::from_be_bytes(bytes.get(1..5)?.try_into().ok()?) as usize,
-        ),
-        0xC0 => integer(2),
-        0xD0 => integer(4),
-        0xE0 => integer(8),
-        0xF0 => integer(3),
-        0xFE => integer(1),
-        0xF1..=0xFD => Some((Element::Int(i64::from(first & 0x0F) - 1), 1)),
-        _ => None,
-    }
+    reader.take(text_bytes).map(Element::Bytes)
 }
 
 /// Decodes a zipmap to alternating fields and values.
@@ -102,41 +70,20 @@ fn entry(bytes: &[u8]) -> Option<(Element<'_>, usize)> {
 /// # Errors
 /// [`MalformedValue`] if the bytes are not a zipmap.
 pub(crate) fn zipmap(bytes: &[u8]) -> Result<Vec<Element<'_>>, MalformedValue> {
-    read_zipmap(bytes).ok_or(MalformedValue)
-}
-
-fn read_zipmap(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
-    let (&count, mut rest) = bytes.split_first()?;
+    let mut reader = RdbReader::new(bytes.strip_suffix(&[END]).ok_or(MalformedValue)?);
+    let count = reader.byte()?;
     let mut found = Vec::new();
-    while *rest.first()? != END {
-        let (field, after) = zipmap_text(rest, false)?;
-        let (value, after) = zipmap_text(after, true)?;
-        found.push(Element::Bytes(field));
-        found.push(Element::Bytes(value));
-        rest = after;
+    while !reader.is_empty() {
+        let field_bytes = length(&mut reader)?;
+        found.push(Element::Bytes(reader.take(field_bytes)?));
+        // A value may be followed by free space.
+        let value_bytes = length(&mut reader)?;
+        let free_bytes = usize::from(reader.byte()?);
+        found.push(Element::Bytes(reader.take(value_bytes)?));
+        reader.skip(free_bytes)?;
     }
-    let counted = count >= ZIPMAP_COUNT_MAX || usize::from(count) * 2 == found.len();
-    (counted && rest.len() == 1).then_some(found)
-}
-
-/// Decodes a string of a zipmap and returns the bytes behind it. Values may be followed by free
-/// space.
-fn zipmap_text(bytes: &[u8], has_free: bool) -> Option<(&[u8], &[u8])> {
-    let (length, rest) = match *bytes.first()? {
-        LONG => (
-            u32::from_le_bytes(bytes.get(1..5)?.try_into().ok()?) as usize,
-            bytes.get(5..)?,
-        ),
-        END => return None,
-        length => (usize::from(length), bytes.get(1..)?),
-    };
-    let (free, rest) = if has_free {
-        (usize::from(*rest.first()?), rest.get(1..)?)
-    } else {
-        (0, rest)
-    };
-    let (text, rest) = rest.split_at_checked(length)?;
-    Some((text, rest.get(free..)?))
+    require(count >= ZIPMAP_COUNT_MAX || usize::from(count) * 2 == found.len())?;
+    Ok(found)
 }
 
 #[cfg(test)]

@@ -18,8 +18,6 @@ use crate::value::small_bytes::SmallBytes;
 use larder_base::num::{IntegerText, parse_i64};
 use larder_base::rng::Rng;
 
-/// Longest decimal text of an `i64`.
-const INTEGER_TEXT_MAX: usize = 20;
 /// [`SetRef::sample`] draws random members from a table only for less than a third of them.
 /// Otherwise it iterates over all members once.
 const SAMPLE_WALK_SHARE: usize = 3;
@@ -30,7 +28,7 @@ pub struct MemberTable {
     table: ElementTable<SmallBytes>,
     /// Heap memory of long members.
     text_bytes: usize,
-    dirty_elements: DirtyElements,
+    pub(super) dirty_elements: DirtyElements,
 }
 
 impl Clone for MemberTable {
@@ -122,8 +120,7 @@ impl Set {
     pub fn prepare_for(&mut self, count: usize, first: &[u8], thresholds: &Thresholds) {
         let fits = match self {
             Self::Ints(ints) if ints.as_ints().is_empty() => {
-                if count <= thresholds.set_max_intset_entries && canonical_integer(first).is_some()
-                {
+                if count <= thresholds.set_max_intset_entries && parse_i64(first).is_some() {
                     true
                 } else if count <= thresholds.set_max_listpack_entries {
                     *self = Self::Packed(PackBuf::new());
@@ -146,7 +143,7 @@ impl Set {
     pub fn add(&mut self, member: &[u8], thresholds: &Thresholds) -> bool {
         match self {
             Self::Table(members) => members.add(member),
-            Self::Ints(_) => match canonical_integer(member) {
+            Self::Ints(_) => match parse_i64(member) {
                 Some(value) => self.add_int(value, thresholds),
                 None => {
                     self.convert_from_intset(member, thresholds);
@@ -155,10 +152,7 @@ impl Set {
             },
             Self::Packed(buf) => {
                 let pack = buf.as_pack();
-                if pack
-                    .first()
-                    .is_some_and(|first| pack.find(first, member, 0).is_some())
-                {
+                if pack.find(member, 0).is_some() {
                     return false;
                 }
                 let fits = pack.len() < thresholds.set_max_listpack_entries
@@ -233,10 +227,9 @@ impl Set {
             Self::Table(members) => members
                 .take(element_hash(member), |text| **text == *member)
                 .is_some(),
-            Self::Ints(ints) => canonical_integer(member).is_some_and(|value| ints.remove(value)),
+            Self::Ints(ints) => parse_i64(member).is_some_and(|value| ints.remove(value)),
             Self::Packed(buf) => {
-                let pack = buf.as_pack();
-                let Some(at) = pack.first().and_then(|first| pack.find(first, member, 0)) else {
+                let Some(at) = buf.as_pack().find(member, 0) else {
                     return false;
                 };
                 buf.remove(at, 1);
@@ -271,15 +264,6 @@ impl Set {
         true
     }
 
-    /// The set that records changed members; `None` unless the set is a table.
-    pub(crate) fn dirty_elements(&mut self) -> Option<&mut DirtyElements> {
-        if let Self::Table(members) = self {
-            Some(&mut members.dirty_elements)
-        } else {
-            None
-        }
-    }
-
     /// Converts a set of integers back to an intset if the thresholds allow it. For the results of
     /// SINTERSTORE and others.
     pub fn restore_intset(&mut self, thresholds: &Thresholds) {
@@ -311,14 +295,10 @@ impl Set {
     }
 }
 
-/// Parses a member that is the canonical text of an integer.
-#[inline]
-fn canonical_integer(member: &[u8]) -> Option<i64> {
-    if member.len() <= INTEGER_TEXT_MAX {
-        parse_i64(member)
-    } else {
-        None
-    }
+/// Validates a listpack as a set: its members are distinct.
+pub(super) fn is_set(pack: Pack<'_>) -> bool {
+    let mut seen = HashSet::new();
+    pack.iter().all(|element| seen.insert(element.to_vec()))
 }
 
 /// A borrowed set, for reading.
@@ -353,12 +333,8 @@ impl<'a> SetRef<'a> {
                 .table
                 .get(element_hash(member), |text| **text == *member)
                 .is_some(),
-            Self::Ints(ints) => {
-                canonical_integer(member).is_some_and(|value| ints.find(value).is_ok())
-            }
-            Self::Packed(pack) => pack
-                .first()
-                .is_some_and(|first| pack.find(first, member, 0).is_some()),
+            Self::Ints(ints) => parse_i64(member).is_some_and(|value| ints.find(value).is_ok()),
+            Self::Packed(pack) => pack.find(member, 0).is_some(),
         }
     }
 
@@ -504,36 +480,11 @@ impl Collection for Set {
         }
     }
 
-    fn check(encoding: PackedEncoding, bytes: &[u8]) -> bool {
-        if encoding == PackedEncoding::Intset {
-            return Ints::from_untrusted(bytes).is_some();
-        }
-        let Some(pack) = Pack::from_untrusted(bytes).filter(|pack| !pack.is_empty()) else {
-            return false;
-        };
-        let mut seen = HashSet::new();
-        pack.iter().all(|element| seen.insert(element.to_vec()))
-    }
-
     fn shrink(&mut self) {
         match self {
             Self::Ints(ints) => ints.shrink(),
             Self::Packed(buf) => buf.shrink(),
             Self::Table(_) => {}
-        }
-    }
-
-    #[inline]
-    fn reference(&self) -> SetRef<'_> {
-        self.as_ref()
-    }
-
-    #[inline]
-    fn packed_reference(encoding: PackedEncoding, bytes: &[u8]) -> SetRef<'_> {
-        if encoding == PackedEncoding::Intset {
-            SetRef::Ints(Ints::from_trusted(bytes))
-        } else {
-            SetRef::Packed(Pack::from_trusted(bytes))
         }
     }
 

@@ -1,7 +1,7 @@
 //! Sets against ordered sets of byte strings, in all encodings.
 
 use super::{Set, SetRef};
-use crate::value::{Collection, Thresholds};
+use crate::value::{Collection, Thresholds, Typed, ValueRef};
 use larder_base::rng::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,8 +53,9 @@ fn sets_match_ordered_sets() {
         assert_eq!(members(set.as_ref()), model);
         assert_eq!(members(set.clone().as_ref()), model);
         if let Some((encoding, bytes)) = set.packed() {
-            assert!(Set::check(encoding, bytes) || model.is_empty());
-            assert_eq!(members(Set::packed_reference(encoding, bytes)), model);
+            assert!(encoding.check(bytes) || model.is_empty());
+            let packed = Set::of_ref(ValueRef::from_packed(encoding, bytes)).expect("a set");
+            assert_eq!(members(packed), model);
         }
         let mut scanned = Vec::new();
         let mut cursor = 0;

@@ -91,23 +91,6 @@ impl Clone for StreamEntries {
 }
 
 impl StreamEntries {
-    pub const fn new() -> Self {
-        let meta = StreamMeta {
-            last_id: StreamId::MIN,
-            first_id: StreamId::MIN,
-            max_deleted_id: StreamId::MIN,
-            entries_added: 0,
-        };
-        Self {
-            nodes: IdMap::new(),
-            meta,
-            length: 0,
-            packs_bytes: 0,
-            deleted_prefix: None,
-            dirty_elements: DirtyElements::new(),
-        }
-    }
-
     /// Loads nodes in ascending order and recomputes the first ID. Returns `None` if a node is
     /// invalid, overlaps another one or exceeds `last_id`.
     pub(crate) fn from_nodes(
@@ -255,7 +238,8 @@ impl StreamEntries {
             self.dirty_elements.mark_id(master);
             let before_bytes = node.capacity_bytes();
             let before_len = node.bytes_len();
-            let same = node::count_entry(node, &header, pairs.clone());
+            let same = node::has_fields(node.as_pack(), &header, pairs.clone());
+            node::set_counts(node, header.live + 1, header.deleted);
             let moved = node.bytes_len() != before_len;
             node::push_entry(node, master, id, same, pairs);
             self.packs_bytes = self.packs_bytes - before_bytes + node.capacity_bytes();
@@ -278,9 +262,13 @@ impl StreamEntries {
         let Some((master, node)) = position.and_then(|position| self.nodes.at_mut(position)) else {
             return false;
         };
-        let Some((header, entry)) = find(node, master, id, deleted_prefix) else {
+        let Some((header, _, entry)) = find(node, master, deleted_prefix, |entry| entry.id >= id)
+        else {
             return false;
         };
+        if entry.id != id || entry.is_deleted() {
+            return false;
+        }
         self.dirty_elements.mark_id(master);
         let before_bytes = node.capacity_bytes();
         let before_len = node.bytes_len();
@@ -318,16 +306,9 @@ impl StreamEntries {
     /// master ID, the last element before the entry, and the entry's ID.
     fn first_live(&self) -> Option<(StreamId, PackOffset, StreamId)> {
         let (master, node) = self.nodes.at(self.nodes.first()?)?;
-        let pack = node.as_pack();
-        let header = NodeHeader::read(pack)?;
-        let mut end = first_entry_end(pack, master, &header, self.deleted_prefix)?;
-        loop {
-            let entry = StreamEntryHeader::read(pack, master, &header, pack.next(end)?)?;
-            if !entry.is_deleted() {
-                return Some((master, end, entry.id));
-            }
-            end = entry.end(pack)?;
-        }
+        let is_live = |entry: &StreamEntryHeader| !entry.is_deleted();
+        let (_, end, entry) = find(node, master, self.deleted_prefix, is_live)?;
+        Some((master, end, entry.id))
     }
 
     /// Sets the metadata for XSETID. The last ID may be less than those of deleted entries. These
@@ -455,20 +436,21 @@ pub(super) fn first_entry_end(
     }
 }
 
-/// Finds the entry `id` in a node, unless it is deleted.
+/// Finds the first entry of a node that `accepts` takes, behind the `deleted_prefix`. Returns the
+/// node's header, the last element before the entry, and the entry.
 fn find(
     node: &PackBuf,
     master: StreamId,
-    id: StreamId,
     deleted_prefix: Option<(StreamId, PackOffset)>,
-) -> Option<(NodeHeader, StreamEntryHeader)> {
+    accepts: impl Fn(&StreamEntryHeader) -> bool,
+) -> Option<(NodeHeader, PackOffset, StreamEntryHeader)> {
     let pack = node.as_pack();
     let header = NodeHeader::read(pack)?;
     let mut end = first_entry_end(pack, master, &header, deleted_prefix)?;
     loop {
         let entry = StreamEntryHeader::read(pack, master, &header, pack.next(end)?)?;
-        if entry.id >= id {
-            return (entry.id == id && !entry.is_deleted()).then_some((header, entry));
+        if accepts(&entry) {
+            return Some((header, end, entry));
         }
         end = entry.end(pack)?;
     }

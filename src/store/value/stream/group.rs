@@ -68,15 +68,16 @@ pub struct LoadedConsumer {
 }
 
 /// A consumer group of a stream.
+#[derive(Default)]
 pub struct ConsumerGroup {
     last_id: StreamId,
     entries_read: Option<u64>,
     pending: IdMap<Nack>,
     consumers: Vec<Option<Consumer>>,
     /// Numbers to reuse.
-    vacant: Vec<u32>,
+    vacant: Vec<ConsumerId>,
     /// Numbers in use, ordered by consumer name.
-    by_name: Vec<u32>,
+    by_name: Vec<ConsumerId>,
     names_bytes: usize,
     /// Heap memory of the consumers' indexes.
     indexes_bytes: usize,
@@ -125,13 +126,7 @@ impl ConsumerGroup {
         Self {
             last_id,
             entries_read,
-            pending: IdMap::new(),
-            consumers: Vec::new(),
-            vacant: Vec::new(),
-            by_name: Vec::new(),
-            names_bytes: 0,
-            indexes_bytes: 0,
-            dirty_elements: DirtyElements::default(),
+            ..Self::default()
         }
     }
 
@@ -173,8 +168,8 @@ impl ConsumerGroup {
         self.pending.heap_bytes()
             + self.indexes_bytes
             + size_class(self.consumers.capacity() * size_of::<Option<Consumer>>())
-            + size_class(self.by_name.capacity() * size_of::<u32>())
-            + size_class(self.vacant.capacity() * size_of::<u32>())
+            + size_class(self.by_name.capacity() * size_of::<ConsumerId>())
+            + size_class(self.vacant.capacity() * size_of::<ConsumerId>())
             + self.names_bytes
             + self.dirty_elements.heap_bytes()
     }
@@ -230,9 +225,7 @@ impl ConsumerGroup {
 
     /// All consumers, ordered by name.
     pub fn consumers(&self) -> impl Iterator<Item = &Consumer> {
-        self.by_name
-            .iter()
-            .filter_map(|number| self.consumer(ConsumerId(*number)))
+        self.by_name.iter().filter_map(|id| self.consumer(*id))
     }
 
     /// The consumers from `name` on, with their numbers.
@@ -241,18 +234,14 @@ impl ConsumerGroup {
         name: &[u8],
     ) -> impl Iterator<Item = (ConsumerId, &Consumer)> {
         let (Ok(from) | Err(from)) = self.position(name);
-        let ids = self
-            .by_name
-            .iter()
-            .skip(from)
-            .map(|number| ConsumerId(*number));
+        let ids = self.by_name[from..].iter().copied();
         ids.filter_map(|id| Some((id, self.consumer(id)?)))
     }
 
     /// Finds a consumer by name.
     pub fn find_consumer(&self, name: &[u8]) -> Option<ConsumerId> {
         let at = self.position(name).ok()?;
-        self.by_name.get(at).map(|number| ConsumerId(*number))
+        Some(self.by_name[at])
     }
 
     /// The consumer with this number.
@@ -274,26 +263,19 @@ impl ConsumerGroup {
         };
         let consumer = Consumer {
             name: name.into(),
-            pending: IdMap::new(),
+            pending: IdMap::default(),
             seen_ms: now_ms,
             active_ms: None,
         };
-        let number = match self.vacant.pop() {
-            Some(number) => {
-                if let Some(place) = self.consumers.get_mut(number as usize) {
-                    *place = Some(consumer);
-                }
-                number
-            }
-            None => {
-                self.consumers.push(Some(consumer));
-                (self.consumers.len() - 1) as u32
-            }
-        };
+        let id = self.vacant.pop().unwrap_or_else(|| {
+            self.consumers.push(None);
+            ConsumerId(self.consumers.len() as u32 - 1)
+        });
+        self.consumers[id.0 as usize] = Some(consumer);
         self.dirty_elements.mark_name(name);
-        self.by_name.insert(at, number);
+        self.by_name.insert(at, id);
         self.names_bytes += size_class(name.len());
-        Some(ConsumerId(number))
+        Some(id)
     }
 
     /// Removes a consumer and its pending entries. Returns the number of entries, or `None` if the
@@ -301,7 +283,7 @@ impl ConsumerGroup {
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let at = self.position(name).ok()?;
         let number = self.by_name.remove(at);
-        let consumer = self.consumers.get_mut(number as usize)?.take()?;
+        let consumer = self.consumers.get_mut(number.0 as usize)?.take()?;
         self.dirty_elements.mark_name(name);
         self.vacant.push(number);
         self.names_bytes -= size_class(name.len());
@@ -315,8 +297,8 @@ impl ConsumerGroup {
 
     /// Position of a name in `by_name`, or where it would be inserted.
     fn position(&self, name: &[u8]) -> Result<usize, usize> {
-        self.by_name.binary_search_by(|number| {
-            self.consumer(ConsumerId(*number))
+        self.by_name.binary_search_by(|id| {
+            self.consumer(*id)
                 .map_or(&b""[..], Consumer::name)
                 .cmp(name)
         })
@@ -347,13 +329,10 @@ impl ConsumerGroup {
     /// be new, or pending for another consumer.
     pub fn assign(&mut self, id: StreamId, nack: Nack) {
         self.dirty_elements.mark_id(id);
-        let owner = match self.pending.insert(id, nack) {
+        match self.pending.insert(id, nack) {
             Some(before) if before.consumer == nack.consumer => return,
-            Some(before) => Some(before.consumer),
-            None => None,
-        };
-        if let Some(owner) = owner {
-            self.edit_index(owner, |index| index.remove(id));
+            Some(before) => self.edit_index(before.consumer, |index| index.remove(id)),
+            None => {}
         }
         self.edit_index(nack.consumer, |index| index.insert(id, ()));
     }

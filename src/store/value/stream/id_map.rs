@@ -39,8 +39,13 @@ impl<V: fmt::Debug> fmt::Debug for IdMap<V> {
 }
 
 impl<V> Default for IdMap<V> {
+    /// Creates an empty map without allocating.
     fn default() -> Self {
-        Self::new()
+        Self {
+            chunks: VecDeque::new(),
+            len: 0,
+            chunks_bytes: 0,
+        }
     }
 }
 
@@ -61,15 +66,6 @@ fn chunk_bytes<T>(chunk: &Vec<T>) -> usize {
 }
 
 impl<V> IdMap<V> {
-    /// Creates an empty map without allocating.
-    pub(crate) const fn new() -> Self {
-        Self {
-            chunks: VecDeque::new(),
-            len: 0,
-            chunks_bytes: 0,
-        }
-    }
-
     /// Number of elements.
     pub(crate) fn len(&self) -> usize {
         self.len
@@ -272,9 +268,6 @@ impl<V> IdMap<V> {
 
     fn remove_at(&mut self, position: IdMapPosition) -> Option<(StreamId, V)> {
         let elements = self.chunks.get_mut(position.chunk)?;
-        if position.at >= elements.len() {
-            return None;
-        }
         let removed = elements.remove(position.at);
         self.len -= 1;
         if elements.len() <= CHUNK_SPARSE {
@@ -374,7 +367,7 @@ mod tests {
     /// distinct IDs.
     fn run(seed: u64, range: u64, steps: usize) {
         let mut rng = Rng::seeded(seed);
-        let mut map = IdMap::new();
+        let mut map = IdMap::default();
         let mut model = BTreeMap::new();
         let mut last = 0;
         for step in 0..steps {
@@ -433,7 +426,7 @@ mod tests {
 
     #[test]
     fn filling_from_one_end_wastes_no_memory() {
-        let mut map = IdMap::new();
+        let mut map = IdMap::default();
         for ms in 0..100_000 {
             map.insert(StreamId::new(ms, 0), ());
         }

@@ -83,15 +83,6 @@ fn group_bytes(name: &[u8], group: &ConsumerGroup) -> usize {
 }
 
 impl Stream {
-    /// Creates a stream without entries or groups.
-    pub const fn new() -> Self {
-        Self {
-            entries: StreamEntries::new(),
-            groups: Vec::new(),
-            groups_bytes: 0,
-        }
-    }
-
     /// Creates a stream from entries, without groups.
     pub(crate) fn from_entries(entries: StreamEntries) -> Self {
         Self {
@@ -248,12 +239,7 @@ impl Stream {
             .entries
             .nodes()
             .take(RADIX_SAMPLE_NODES)
-            .map(|(master, _)| {
-                let mut key = [0; 16];
-                key[..8].copy_from_slice(&master.ms.to_be_bytes());
-                key[8..].copy_from_slice(&master.seq.to_be_bytes());
-                key
-            });
+            .map(|(master, _)| master.to_bytes());
         radix_nodes(keys) * total / sampled
     }
 
@@ -266,7 +252,7 @@ impl Stream {
             }
             let (name, group) = &mut self.groups[part - 1];
             relocator.slice(name);
-            relocator.boxed(group, || Box::new(ConsumerGroup::new(StreamId::MIN, None)));
+            relocator.boxed(group, Box::default);
             group.relocate(relocator)
         })
     }
@@ -287,9 +273,6 @@ impl Stream {
         assert_eq!(groups_bytes, self.groups_bytes);
     }
 }
-
-/// Stands for packed bytes, which streams do not have.
-static EMPTY: Stream = Stream::new();
 
 impl Collection for Box<Stream> {
     type Ref<'a> = &'a Stream;
@@ -317,21 +300,8 @@ impl Collection for Box<Stream> {
         Self::default()
     }
 
-    fn check(_: PackedEncoding, _: &[u8]) -> bool {
-        false
-    }
-
     /// Does nothing: streams are never packed.
     fn shrink(&mut self) {}
-
-    #[inline]
-    fn reference(&self) -> &Stream {
-        self
-    }
-
-    fn packed_reference(_: PackedEncoding, _: &[u8]) -> &Stream {
-        &EMPTY
-    }
 
     fn encoding(_: &Stream) -> &'static str {
         "stream"

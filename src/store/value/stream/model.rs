@@ -297,7 +297,7 @@ fn groups_match_a_map() {
     let names: [&[u8]; 4] = [b"alice", b"bob", b"", b"carol"];
     for seed in 0..8 {
         let mut rng = Rng::seeded(seed);
-        let mut stream = Stream::new();
+        let mut stream = Stream::default();
         assert!(stream.add_group(b"g", ConsumerGroup::new(StreamId::MIN, None)));
         assert!(!stream.add_group(b"g", ConsumerGroup::new(StreamId::MIN, None)));
         let mut model: BTreeMap<StreamId, (&[u8], u64)> = BTreeMap::new();
@@ -403,7 +403,7 @@ fn reload(group: &ConsumerGroup) {
 
 #[test]
 fn lag_is_reported_where_it_is_known() {
-    let mut stream = Stream::new();
+    let mut stream = Stream::default();
     let one = vec![(b"f".to_vec(), b"v".to_vec())];
     let add = |stream: &mut Stream, ms| {
         let id = NewId::Explicit(StreamId::new(ms, 0));
@@ -465,7 +465,7 @@ fn lag_is_reported_where_it_is_known() {
 
 #[test]
 fn radix_nodes_match_redis() {
-    let mut stream = Stream::new();
+    let mut stream = Stream::default();
     assert_eq!(stream.radix_nodes(), 1);
     let one = vec![(b"f".to_vec(), b"v".to_vec())];
     let bounds = Thresholds {

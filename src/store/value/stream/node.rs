@@ -155,36 +155,15 @@ pub(crate) fn with_head<'p>(pairs: impl ExactSizeIterator<Item = (&'p [u8], &'p 
     node
 }
 
-/// Counts a new entry in the header. Returns whether the header has exactly the fields of `pairs`.
-pub(crate) fn count_entry<'p>(
-    node: &mut PackBuf,
-    header: &NodeHeader,
-    pairs: impl ExactSizeIterator<Item = (&'p [u8], &'p [u8])>,
-) -> bool {
-    let same = has_fields(node.as_pack(), header, pairs);
-    set_counts(node, header.live + 1, header.deleted);
-    same
-}
-
-fn has_fields<'p>(
+/// Whether the header has exactly the fields of `pairs`.
+pub(crate) fn has_fields<'p>(
     pack: Pack<'_>,
     header: &NodeHeader,
-    pairs: impl ExactSizeIterator<Item = (&'p [u8], &'p [u8])>,
+    mut pairs: impl ExactSizeIterator<Item = (&'p [u8], &'p [u8])>,
 ) -> bool {
-    if pairs.len() != header.fields {
-        return false;
-    }
-    let mut at = Some(header.fields_at);
-    for (field, _) in pairs {
-        let Some(here) = at else {
-            return false;
-        };
-        if !pack.get(here).eq_bytes(field) {
-            return false;
-        }
-        at = pack.next(here);
-    }
-    true
+    let mut fields = pack.iter_from(header.fields_at);
+    pairs.len() == header.fields
+        && pairs.all(|(field, _)| fields.next().is_some_and(|known| known.eq_bytes(field)))
 }
 
 /// Appends an entry that the header counts already. Omits the fields if `same`.

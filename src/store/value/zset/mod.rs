@@ -16,15 +16,16 @@ use std::ops::Range;
 pub use crate::value::zset::range::{LexBound, LexRange, ScoreBound, ScoreRange};
 pub use crate::value::zset::read::{SortedSetIter, SortedSetRef};
 
+pub(super) use crate::value::zset::packed::is_sorted_set;
+
 use super::listpack::{Element, Pack, PackBuf};
 use super::{Collection, PackedEncoding, Thresholds, ValueType};
 use crate::memory::size_class::size_class;
-use crate::value::dirty_elements::DirtyElements;
 use crate::value::hash_table::element_hash;
 use crate::value::relocator::{Paused, Relocator};
 use crate::value::small_bytes::SmallBytes;
 use crate::value::zset::large::LargeSortedSet;
-use crate::value::zset::packed::{insert_packed, is_sorted_set, score_of, with_score};
+use crate::value::zset::packed::{insert_packed, score_of, with_score};
 
 /// An owned sorted set, for writing.
 #[derive(Clone, Debug)]
@@ -92,13 +93,9 @@ impl SortedSet {
     /// Creates a set from distinct members, in the encoding for its size.
     pub fn from_members(mut members: Vec<(SmallBytes, f64)>, thresholds: &Thresholds) -> Self {
         sort(&mut members);
-        let longest = members
-            .iter()
-            .map(|(member, _)| member.len())
-            .max()
-            .unwrap_or_default();
+        let is_short = |member: &[u8]| member.len() <= thresholds.zset_max_listpack_value;
         if members.len() <= thresholds.zset_max_listpack_entries
-            && longest <= thresholds.zset_max_listpack_value
+            && members.iter().all(|(member, _)| is_short(member))
         {
             let mut pack = PackBuf::new();
             for (member, score) in &members {
@@ -107,7 +104,7 @@ impl SortedSet {
             }
             return Self::Packed(pack);
         }
-        let mut large = Box::new(LargeSortedSet::new());
+        let mut large = Box::<LargeSortedSet>::default();
         for (member, score) in members {
             large.insert(element_hash(&member), member, score);
         }
@@ -146,10 +143,7 @@ impl SortedSet {
         match self {
             Self::Large(large) => add_large(large, member, score, options),
             Self::Packed(pack) => {
-                let found = pack
-                    .as_pack()
-                    .first()
-                    .and_then(|first| pack.as_pack().find(first, member, 1));
+                let found = pack.as_pack().find(member, 1);
                 let present = found.and_then(|at| pack.as_pack().next(at));
                 let present = present.map(|at| score_of(pack.as_pack().get(at)));
                 let added = resolve_add(present, score, options);
@@ -183,8 +177,7 @@ impl SortedSet {
     pub fn remove(&mut self, member: &[u8]) -> bool {
         match self {
             Self::Packed(pack) => {
-                let view = pack.as_pack();
-                let Some(at) = view.first().and_then(|first| view.find(first, member, 1)) else {
+                let Some(at) = pack.as_pack().find(member, 1) else {
                     return false;
                 };
                 pack.remove(at, 2);
@@ -194,15 +187,6 @@ impl SortedSet {
                 let found = large.find(element_hash(member), member);
                 found.is_some_and(|place| large.remove(place).is_some())
             }
-        }
-    }
-
-    /// The set that records changed members; `None` in a listpack.
-    pub(crate) fn dirty_elements(&mut self) -> Option<&mut DirtyElements> {
-        if let Self::Large(large) = self {
-            Some(&mut large.dirty_elements)
-        } else {
-            None
         }
     }
 
@@ -217,7 +201,7 @@ impl SortedSet {
                     pack.remove(at, count * 2);
                 }
             }
-            Self::Large(large) if count == before => **large = LargeSortedSet::new(),
+            Self::Large(large) if count == before => **large = LargeSortedSet::default(),
             Self::Large(large) => {
                 for _ in 0..count {
                     if let Some(place) = large.select(span.start) {
@@ -244,7 +228,7 @@ impl SortedSet {
 
 /// Converts a listpack to a large set.
 fn to_large(pack: Pack<'_>) -> Box<LargeSortedSet> {
-    let mut large = Box::new(LargeSortedSet::new());
+    let mut large = Box::<LargeSortedSet>::default();
     for (member, score) in SortedSetRef::Packed(pack).iter() {
         member
             .with_bytes(|bytes| large.insert(element_hash(bytes), SmallBytes::from(bytes), score));
@@ -285,11 +269,6 @@ impl Collection for SortedSet {
         Self::Packed(PackBuf::from_vec(bytes))
     }
 
-    fn check(encoding: PackedEncoding, bytes: &[u8]) -> bool {
-        encoding == PackedEncoding::SortedSet
-            && Pack::from_untrusted(bytes).is_some_and(is_sorted_set)
-    }
-
     fn shrink(&mut self) {
         if let Self::Packed(pack) = self
             && pack.capacity_bytes() > size_class(pack.bytes_len())
@@ -298,16 +277,11 @@ impl Collection for SortedSet {
         }
     }
 
-    fn reference(&self) -> SortedSetRef<'_> {
-        self.as_ref()
-    }
-
-    fn packed_reference(_: PackedEncoding, bytes: &[u8]) -> SortedSetRef<'_> {
-        SortedSetRef::Packed(Pack::from_trusted(bytes))
-    }
-
     fn encoding(reference: SortedSetRef<'_>) -> &'static str {
-        reference.encoding_name()
+        match reference {
+            SortedSetRef::Packed(_) => "listpack",
+            SortedSetRef::Large(_) => "skiplist",
+        }
     }
 }
 

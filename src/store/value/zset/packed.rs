@@ -41,23 +41,16 @@ pub(super) fn insert_packed(pack: &mut PackBuf, member: &[u8], score: f64) {
 
 /// Position of the first member greater than this one; `None` if there is none.
 pub(super) fn insertion_point(pack: Pack<'_>, member: &[u8], score: f64) -> Option<PackOffset> {
+    let order_at = |at, score_at| order(score_of(pack.get(score_at)), pack.get(at), score, member);
     // Members are often added in ascending order.
     let last_score = pack.last()?;
-    let last = pack.prev(last_score)?;
-    if order(
-        score_of(pack.get(last_score)),
-        pack.get(last),
-        score,
-        member,
-    )
-    .is_lt()
-    {
+    if order_at(pack.prev(last_score)?, last_score).is_lt() {
         return None;
     }
     let mut at = pack.first()?;
     loop {
         let score_at = pack.next(at)?;
-        if order(score_of(pack.get(score_at)), pack.get(at), score, member).is_gt() {
+        if order_at(at, score_at).is_gt() {
             return Some(at);
         }
         at = pack.next(score_at)?;
@@ -65,7 +58,7 @@ pub(super) fn insertion_point(pack: Pack<'_>, member: &[u8], score: f64) -> Opti
 }
 
 /// Validates a listpack as a sorted set: distinct members with valid scores, in order.
-pub(super) fn is_sorted_set(pack: Pack<'_>) -> bool {
+pub(in crate::value) fn is_sorted_set(pack: Pack<'_>) -> bool {
     let mut elements = pack.iter();
     let mut members = BTreeSet::new();
     let mut last: Option<(Vec<u8>, f64)> = None;

@@ -38,20 +38,12 @@ impl<'a> SortedSetRef<'a> {
         }
     }
 
-    /// The name that OBJECT ENCODING returns.
-    pub fn encoding_name(self) -> &'static str {
-        match self {
-            Self::Packed(_) => "listpack",
-            Self::Large(_) => "skiplist",
-        }
-    }
-
     /// The score of a member.
     #[inline]
     pub fn score(self, member: &[u8]) -> Option<f64> {
         match self {
             Self::Packed(pack) => {
-                let at = pack.find(pack.first()?, member, 1)?;
+                let at = pack.find(member, 1)?;
                 Some(score_of(pack.get(pack.next(at)?)))
             }
             Self::Large(large) => large
@@ -64,7 +56,7 @@ impl<'a> SortedSetRef<'a> {
     pub fn rank(self, member: &[u8]) -> Option<(usize, f64)> {
         match self {
             Self::Packed(_) => {
-                let mut members = self.range(0, usize::MAX, false).enumerate();
+                let mut members = self.iter().enumerate();
                 members
                     .find(|(_, (other, _))| other.eq_bytes(member))
                     .map(|(rank, (_, score))| (rank, score))
@@ -130,7 +122,7 @@ impl<'a> SortedSetRef<'a> {
     ) -> (usize, usize) {
         let mut start = 0;
         let mut inside = false;
-        for (rank, (member, score)) in self.range(0, usize::MAX, false).enumerate() {
+        for (rank, (member, score)) in self.iter().enumerate() {
             if !inside && is_below(member, score) {
                 start += 1;
                 continue;
@@ -154,33 +146,22 @@ impl<'a> SortedSetRef<'a> {
 
         let len = self.len();
         let mut iter = pack.iter();
-        if rank >= len {
-            return SortedSetIter::Packed {
-                iter,
-                left: 0,
-                is_reverse,
-            };
-        }
-
-        if is_reverse {
+        let room = if rank >= len {
+            0
+        } else if is_reverse {
             // Skips the members with greater ranks.
             for _ in 0..(len - 1 - rank) * 2 {
                 iter.next_back();
             }
-        } else if rank > 0 {
-            match pack.seek(rank as i64 * 2) {
-                Some(at) => iter = pack.iter_from(at),
-                None => {
-                    return SortedSetIter::Packed {
-                        iter,
-                        left: 0,
-                        is_reverse,
-                    };
-                }
-            }
-        }
-
-        let room = if is_reverse { rank + 1 } else { len - rank };
+            rank + 1
+        } else if rank == 0 {
+            len
+        } else if let Some(at) = pack.seek(rank as i64 * 2) {
+            iter = pack.iter_from(at);
+            len - rank
+        } else {
+            0
+        };
         SortedSetIter::Packed {
             iter,
             left: count.min(room),

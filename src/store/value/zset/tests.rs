@@ -181,14 +181,17 @@ fn encodings_change_as_in_redis() {
     for member in ["a", "b", "c", "d"] {
         set.add(member.as_bytes(), 1.0, AddOptions::default(), &thresholds);
     }
-    assert_eq!(set.as_ref().encoding_name(), "listpack");
+    assert_eq!(SortedSet::encoding(set.as_ref()), "listpack");
     set.add(b"e", 1.0, AddOptions::default(), &thresholds);
-    assert_eq!(set.as_ref().encoding_name(), "skiplist");
+    assert_eq!(SortedSet::encoding(set.as_ref()), "skiplist");
     let mut set = SortedSet::new();
     set.add(&[b'x'; 64], 1.0, AddOptions::default(), &thresholds);
-    assert_eq!(set.as_ref().encoding_name(), "listpack");
+    assert_eq!(SortedSet::encoding(set.as_ref()), "listpack");
     set.add(&[b'x'; 65], 1.0, AddOptions::default(), &thresholds);
-    assert_eq!((set.as_ref().encoding_name(), set.len()), ("skiplist", 2));
+    assert_eq!(
+        (SortedSet::encoding(set.as_ref()), set.len()),
+        ("skiplist", 2)
+    );
 }
 
 #[test]
@@ -310,7 +313,7 @@ fn invalid_listpacks_are_rejected() {
         for element in elements {
             pack.push_back(element.as_bytes());
         }
-        SortedSet::check(PackedEncoding::SortedSet, pack.as_pack().bytes())
+        PackedEncoding::SortedSet.check(pack.as_pack().bytes())
     };
     assert!(check(&["a", "1", "b", "1", "c", "1.5", "d", "inf"]));
     for elements in [

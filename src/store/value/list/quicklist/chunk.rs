@@ -107,11 +107,17 @@ impl ListChunk {
         }
     }
 
+    /// Offset of the element at `index`.
+    #[inline]
+    pub(super) fn seek(&self, index: usize) -> Option<PackOffset> {
+        self.pack.as_pack().seek(index as i64)
+    }
+
     /// Offset of the first element that equals `text`.
     pub(super) fn find(&self, text: &[u8], compressed: &CompressedElements) -> Option<PackOffset> {
         let pack = self.pack.as_pack();
         if !self.is_converted() {
-            return pack.find(pack.first()?, text, 0);
+            return pack.find(text, 0);
         }
         let wanted = Needle::of(text);
         std::iter::successors(pack.first(), |at| pack.next(*at))

@@ -29,25 +29,6 @@ pub(crate) enum EditStep<'a> {
     Add(Pack<'a>),
 }
 
-/// The trackers of a list; usually none, so that a change costs one branch. Cloning a list resets
-/// them.
-#[derive(Debug, Default)]
-pub(super) struct ListTrackers(Option<Box<[Option<CopyState>; Tracker::ALL.len()]>>);
-
-impl Clone for ListTrackers {
-    fn clone(&self) -> Self {
-        Self::default()
-    }
-}
-
-impl ListTrackers {
-    fn iter_mut(&mut self) -> impl Iterator<Item = &mut CopyState> {
-        self.0
-            .iter_mut()
-            .flat_map(|states| states.iter_mut().flatten())
-    }
-}
-
 /// Chunks that a copy has, and that have not changed since it got them.
 #[derive(Clone, Debug)]
 struct KeptRange {
@@ -59,9 +40,8 @@ struct KeptRange {
 }
 
 /// The state of a copy after the last edit.
-#[derive(Debug)]
-struct CopyState {
-    id: TrackerId,
+#[derive(Debug, Default)]
+pub(in crate::value) struct CopyState {
     /// Number of elements in the copy.
     len: usize,
     /// In order, and none is empty.
@@ -69,14 +49,6 @@ struct CopyState {
 }
 
 impl CopyState {
-    fn empty(id: TrackerId) -> Self {
-        Self {
-            id,
-            len: 0,
-            kept: Vec::new(),
-        }
-    }
-
     /// Notes that the copy continues with these chunks.
     fn append(&mut self, chunks: Range<usize>, elements: usize) {
         match self.kept.last_mut() {
@@ -195,7 +167,7 @@ impl QuickList {
     /// Records that a chunk is about to change.
     #[inline]
     pub(super) fn mark_changed(&mut self, number: usize) {
-        if self.trackers.0.is_some() {
+        if self.trackers.is_tracked() {
             self.exclude_chunk(number);
         }
     }
@@ -226,34 +198,20 @@ impl QuickList {
     /// the same purpose.
     pub fn track_changes(&mut self, tracker: Tracker) -> TrackerId {
         let id = TrackerId::unique();
-        let mut copy = CopyState::empty(id);
+        let mut copy = CopyState::default();
         copy.append(0..self.chunks.len(), self.len);
-        self.trackers.0.get_or_insert_default()[tracker as usize] = Some(copy);
+        self.trackers.start_with(tracker, id, copy);
         id
-    }
-
-    /// Ends a tracker, and forgets the changes that were not sent.
-    pub(crate) fn stop_tracking(&mut self, tracker: Tracker) {
-        let Some(states) = &mut self.trackers.0 else {
-            return;
-        };
-        states[tracker as usize] = None;
-        if states.iter().all(Option::is_none) {
-            self.trackers.0 = None;
-        }
-    }
-
-    /// The current tracker with this purpose, if there is one.
-    pub(crate) fn tracker(&self, tracker: Tracker) -> Option<TrackerId> {
-        Some(self.trackers.0.as_ref()?[tracker as usize].as_ref()?.id)
     }
 
     /// Notes that the copy of [`Tracker::Copy`] has only the first chunk, and returns that chunk.
     /// `None` if there is no such tracker.
     pub fn begin_copy(&mut self) -> Option<Cow<'_, [u8]>> {
-        let copy = self.trackers.0.as_mut()?[Tracker::Copy as usize].as_mut()?;
+        let copy = self
+            .trackers
+            .get_mut(self.trackers.tracker(Tracker::Copy)?)?;
         let first = self.chunks.front()?;
-        *copy = CopyState::empty(copy.id);
+        *copy = CopyState::default();
         copy.append(0..1, first.count());
         Some(first.plain_pack(&self.compressed))
     }
@@ -261,13 +219,7 @@ impl QuickList {
     /// Number of chunks that a copy lacks, plus one if it has elements to drop. `None` if the
     /// tracker does not track this list.
     pub(crate) fn changed_len(&self, id: TrackerId) -> Option<usize> {
-        let copy = self
-            .trackers
-            .0
-            .as_ref()?
-            .iter()
-            .flatten()
-            .find(|copy| copy.id == id)?;
+        let copy = self.trackers.get(id)?;
         let kept_chunks: usize = copy.kept.iter().map(|kept| kept.chunks.len()).sum();
         let kept_elements: usize = copy.kept.iter().map(|kept| kept.elements).sum();
         Some(self.chunks.len() - kept_chunks + usize::from(kept_elements < copy.len))
@@ -282,8 +234,8 @@ impl QuickList {
         mut bytes: usize,
         mut visit: impl FnMut(EditStep<'_>),
     ) -> Option<usize> {
-        let copy = self.trackers.iter_mut().find(|copy| copy.id == id)?;
-        let old = std::mem::replace(copy, CopyState::empty(id));
+        let copy = self.trackers.get_mut(id)?;
+        let old = std::mem::take(copy);
         let mut next_chunk = 0;
         let mut next_element = 0;
         for KeptRange {
@@ -331,16 +283,13 @@ impl QuickList {
         let Some((number, inner)) = self.locate(index) else {
             return self.chunks.len();
         };
-        let offset = self
-            .chunks
-            .get(number)
-            .and_then(|chunk| chunk.pack.as_pack().seek(inner as i64));
-        let Some(offset) = offset else { return number };
-        if inner == 0 {
-            return number;
+        match self.chunks[number].seek(inner) {
+            Some(at) if inner > 0 => {
+                self.split_chunk(number, at);
+                number + 1
+            }
+            _ => number,
         }
-        self.split_chunk(number, offset);
-        number + 1
     }
 }
 

@@ -17,8 +17,9 @@ use super::{ChunkLimit, ListEnd, take_end};
 use crate::cpu;
 use crate::memory::size_class::size_class;
 use crate::value::compressed::CompressedElements;
+use crate::value::dirty_elements::Trackers;
 use crate::value::list::quicklist::chunk::{ListChunk, decode};
-use crate::value::list::quicklist::edit::ListTrackers;
+use crate::value::list::quicklist::edit::CopyState;
 use crate::value::listpack::{self, Element, Needle, Pack, PackBuf, PackOffset};
 use crate::value::relocator::{Paused, Relocator};
 use std::borrow::Cow;
@@ -31,7 +32,7 @@ pub struct QuickList {
     len: usize,
     /// Heap memory of the packs.
     pack_bytes: usize,
-    trackers: ListTrackers,
+    pub(in crate::value) trackers: Trackers<CopyState>,
     compressed: CompressedElements,
     /// The list would be a single listpack if its elements were plain.
     pub(super) is_listpack: bool,
@@ -94,7 +95,7 @@ impl QuickList {
         }
         if self.chunks[0].is_converted() {
             self.is_listpack = true;
-            self.trackers = ListTrackers::default();
+            self.trackers = Trackers::default();
             return None;
         }
         self.take_chunk(0).map(|chunk| chunk.pack)
@@ -216,22 +217,17 @@ impl QuickList {
 
     /// The element at `index`; negative indexes count from the tail.
     pub(super) fn get(&self, index: i64) -> Option<Element<'_>> {
-        let (number, inner) = self.locate(self.resolve(index)?)?;
+        let (number, inner) = self.locate_signed(index)?;
         let chunk = self.chunks.get(number)?;
         let pack = chunk.pack.as_pack();
         let stored = pack.get(pack.seek(inner as i64)?);
         Some(chunk.element(stored, &self.compressed))
     }
 
-    fn resolve(&self, index: i64) -> Option<usize> {
-        let index = if index < 0 {
-            index.checked_add_unsigned(self.len as u64)?
-        } else {
-            index
-        };
-        usize::try_from(index)
-            .ok()
-            .filter(|index| *index < self.len)
+    /// As [`Self::locate`]; negative indexes count from the tail.
+    fn locate_signed(&self, index: i64) -> Option<(usize, usize)> {
+        let origin = if index < 0 { self.len as i64 } else { 0 };
+        self.locate(usize::try_from(origin + index).ok()?)
     }
 
     /// Finds the chunk that holds an index, and the index within it.
@@ -304,11 +300,11 @@ impl QuickList {
 
     /// Replaces the element at `index`. Returns false if it does not exist.
     pub(super) fn set(&mut self, index: i64, text: &[u8], limit: ChunkLimit) -> bool {
-        let Some((number, inner)) = self.resolve(index).and_then(|index| self.locate(index)) else {
+        let Some((number, inner)) = self.locate_signed(index) else {
             return false;
         };
         let replaced = self.edit_chunk(number, |chunk, compressed| {
-            let at = chunk.pack.as_pack().seek(inner as i64)?;
+            let at = chunk.seek(inner)?;
             let fits = chunk.count == 1 || chunk.fits(text.len(), limit);
             chunk.release(at, 1, compressed);
             if fits {
@@ -325,10 +321,7 @@ impl QuickList {
             Some(true) => {}
             Some(false) => {
                 self.len -= 1;
-                let at = self
-                    .chunks
-                    .get(number)
-                    .and_then(|chunk| chunk.pack.as_pack().seek(inner as i64));
+                let at = self.chunks[number].seek(inner);
                 self.insert_into(number, at, text, limit);
             }
         }
@@ -343,26 +336,17 @@ impl QuickList {
         text: &[u8],
         limit: ChunkLimit,
     ) -> bool {
-        let found = self.chunks.iter().enumerate().find_map(|(number, chunk)| {
-            let pack = chunk.pack.as_pack();
-            let at = chunk.find(pivot, &self.compressed)?;
-            Some((
-                number,
-                if side == ListEnd::Left {
-                    Some(at)
-                } else {
-                    pack.next(at)
-                },
-            ))
-        });
-
-        match found {
-            Some((number, at)) => {
+        for (number, chunk) in self.chunks.iter().enumerate() {
+            if let Some(pivot_at) = chunk.find(pivot, &self.compressed) {
+                let at = match side {
+                    ListEnd::Left => Some(pivot_at),
+                    ListEnd::Right => chunk.pack.as_pack().next(pivot_at),
+                };
                 self.insert_into(number, at, text, limit);
-                true
+                return true;
             }
-            None => false,
         }
+        false
     }
 
     /// Removes up to `count` elements equal to `text`, starting from one end. Returns how many were
@@ -377,11 +361,7 @@ impl QuickList {
         let wanted = Needle::of(text);
         let mut removed = 0;
         let mut left = self.chunks.len();
-        let mut number = if from == ListEnd::Left {
-            0
-        } else {
-            left.wrapping_sub(1)
-        };
+        let mut number = self.end_chunk(from);
 
         while left > 0 && removed < count {
             left -= 1;
@@ -430,7 +410,7 @@ impl QuickList {
         while left > 0 {
             let removed = self.edit_chunk(number, |chunk, compressed| {
                 let here = left.min(chunk.count() - inner);
-                if let Some(at) = chunk.pack.as_pack().seek(inner as i64) {
+                if let Some(at) = chunk.seek(inner) {
                     chunk.release(at, here, compressed);
                     if here < chunk.count() {
                         chunk.pack.remove(at, here);
@@ -460,14 +440,9 @@ impl QuickList {
         text: &[u8],
         limit: ChunkLimit,
     ) {
-        let first = self
-            .chunks
-            .get(number)
-            .and_then(|chunk| chunk.pack.as_pack().first());
-        let here = self
-            .chunks
-            .get(number)
-            .is_some_and(|chunk| chunk.fits(text.len(), limit));
+        let chunk = &self.chunks[number];
+        let first = chunk.pack.as_pack().first();
+        let here = chunk.fits(text.len(), limit);
 
         match at {
             Some(at) if here => {

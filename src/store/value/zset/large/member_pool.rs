@@ -54,12 +54,7 @@ impl Clone for MemberPool {
     fn clone(&self) -> Self {
         let pages = self.pages.clone();
         // Clones have no spare capacity.
-        let bytes_of = |pages: &[Vec<ScoredMember>]| -> usize {
-            pages
-                .iter()
-                .map(|page| size_class(page.capacity() * size_of::<ScoredMember>()))
-                .sum()
-        };
+        let bytes_of = |pages: &[Vec<ScoredMember>]| pages.iter().map(page_bytes).sum::<usize>();
         let bytes = self.bytes - bytes_of(&self.pages) + bytes_of(&pages);
         Self {
             pages,
@@ -150,14 +145,13 @@ impl MemberPool {
 
     /// The last page, with room for one more member.
     fn page_with_room(&mut self) -> &mut Vec<ScoredMember> {
-        let page_bytes = |room: usize| size_class(room * size_of::<ScoredMember>());
         match self.pages.last_mut() {
             Some(last) if last.len() < PAGE_MEMBERS => {
                 if last.len() == last.capacity() {
                     let room = (last.len() * 3 / 2).clamp(FIRST_ROOM, PAGE_MEMBERS);
-                    self.bytes -= page_bytes(last.capacity());
+                    self.bytes -= page_bytes(last);
                     last.reserve_exact(room - last.len());
-                    self.bytes += page_bytes(last.capacity());
+                    self.bytes += page_bytes(last);
                 }
             }
             full => {
@@ -167,7 +161,7 @@ impl MemberPool {
                     FIRST_ROOM
                 };
                 let page = Vec::with_capacity(room);
-                self.bytes += page_bytes(page.capacity());
+                self.bytes += page_bytes(&page);
                 self.pages.push(page);
             }
         }
@@ -225,7 +219,7 @@ impl MemberPool {
         let last = self.pages.last_mut()?;
         let member = last.pop();
         if last.is_empty() {
-            self.bytes -= size_class(last.capacity() * size_of::<ScoredMember>());
+            self.bytes -= page_bytes(last);
             self.pages.pop();
         }
         member
@@ -318,6 +312,11 @@ impl MemberPool {
         );
         assert!(self.vacant <= VACANT_MIN + self.len() / 2 + 1);
     }
+}
+
+/// Heap memory of a page, without its long members.
+fn page_bytes(page: &Vec<ScoredMember>) -> usize {
+    size_class(page.capacity() * size_of::<ScoredMember>())
 }
 
 /// Text of a vacant slot.

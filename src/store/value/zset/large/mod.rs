@@ -31,7 +31,7 @@ pub struct LargeSortedSet {
     index: ElementTable<u32>,
     tree: ScoreTree,
     /// Names of changed members, while a migration tracks them.
-    pub dirty_elements: DirtyElements,
+    pub(crate) dirty_elements: DirtyElements,
 }
 
 /// Number of a member. Valid until the set changes.
@@ -39,10 +39,6 @@ pub struct LargeSortedSet {
 pub struct MemberId(u32);
 
 impl LargeSortedSet {
-    pub fn new() -> Self {
-        Self::default()
-    }
-
     /// Number of members.
     #[inline]
     pub fn len(&self) -> usize {
@@ -276,16 +272,9 @@ impl<'a> Iterator for LargeSortedSetIter<'a> {
         self.left -= 1;
         // Wraps around before the first entry. `next` then loads another leaf, as it does behind
         // the last entry.
-        self.at = if self.is_reverse {
-            self.at.wrapping_sub(1)
-        } else {
-            self.at + 1
-        };
-        self.rank = if self.is_reverse {
-            self.rank.wrapping_sub(1)
-        } else {
-            self.rank + 1
-        };
+        let step = if self.is_reverse { -1 } else { 1 };
+        self.at = self.at.wrapping_add_signed(step);
+        self.rank = self.rank.wrapping_add_signed(step);
         Some((self.set.members.text(id), score))
     }
 
@@ -417,7 +406,7 @@ mod tests {
     fn random_operations_match_a_model() {
         for (seed, kinds) in [(1, 5), (2, 1_000), (3, 1_000_000)] {
             let mut rng = Rng::seeded(seed);
-            let mut large = LargeSortedSet::new();
+            let mut large = LargeSortedSet::default();
             let mut model = Model::default();
             let empty = large.heap_bytes();
             // The set grows, keeps its size, and shrinks.
@@ -456,7 +445,7 @@ mod tests {
 
     #[test]
     fn ascending_insertions_fill_the_leaves() {
-        let mut large = LargeSortedSet::new();
+        let mut large = LargeSortedSet::default();
         for number in 0..20_000u32 {
             let member = format!("member:{number}");
             large.insert(
@@ -485,7 +474,7 @@ mod tests {
 
     #[test]
     fn equal_scores_are_ordered_by_bytes() {
-        let mut large = LargeSortedSet::new();
+        let mut large = LargeSortedSet::default();
         for number in 0..5_000u32 {
             let member = number.wrapping_mul(2_654_435_761).to_be_bytes();
             large.insert(element_hash(&member), SmallBytes::from(&member[..]), 0.0);

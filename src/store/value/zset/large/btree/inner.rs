@@ -35,11 +35,10 @@ impl Inner {
         self.len as usize
     }
 
-    pub(super) fn count(&self) -> usize {
-        self.counts[..self.len()]
-            .iter()
-            .map(|count| *count as usize)
-            .sum()
+    /// Number of entries in the children before the one at `at`.
+    #[inline]
+    pub(super) fn count_before(&self, at: usize) -> usize {
+        self.counts[..at].iter().map(|count| *count as usize).sum()
     }
 
     /// The child that `key` belongs to, and whether `key` is before all entries.

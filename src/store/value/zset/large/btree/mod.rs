@@ -32,6 +32,17 @@ pub(crate) struct ScoreKey<'a> {
     pub member: &'a [u8],
 }
 
+impl<'a> ScoreKey<'a> {
+    /// The position of member `id`.
+    #[inline]
+    fn of(members: &'a MemberPool, id: u32) -> Self {
+        Self {
+            score: members.score(id),
+            member: members.text(id),
+        }
+    }
+}
+
 /// Result of [`ScoreTree::remove_or_update`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ScoreChange {
@@ -170,7 +181,7 @@ impl ScoreTreeNode {
         match self {
             Self::Empty => 0,
             Self::Leaf(leaf) => leaf.len(),
-            Self::Inner(inner) => inner.count(),
+            Self::Inner(inner) => inner.count_before(inner.len()),
         }
     }
 
@@ -284,10 +295,7 @@ impl ScoreTree {
 
     /// Inserts member `id`, which must be in `members` and not in the tree.
     pub(crate) fn insert(&mut self, members: &MemberPool, id: u32) {
-        let key = ScoreKey {
-            score: members.score(id),
-            member: members.text(id),
-        };
+        let key = ScoreKey::of(members, id);
         if let Some(right) = self
             .root
             .insert(members, key, id, true, &mut self.node_counts)
@@ -307,10 +315,7 @@ impl ScoreTree {
     }
 
     fn remove_or_update(&mut self, members: &MemberPool, id: u32, new: Option<f64>) -> ScoreChange {
-        let key = ScoreKey {
-            score: members.score(id),
-            member: members.text(id),
-        };
+        let key = ScoreKey::of(members, id);
         let change = self
             .root
             .remove(members, key, id, new, &mut self.node_counts);
@@ -349,10 +354,7 @@ impl ScoreTree {
 
     /// Replaces the number `old` of a member by `new`. `members` must still have it at `old`.
     pub(crate) fn renumber(&mut self, members: &MemberPool, old: u32, new: u32) {
-        let key = ScoreKey {
-            score: members.score(old),
-            member: members.text(old),
-        };
+        let key = ScoreKey::of(members, old);
 
         let mut node = &mut self.root;
         loop {
@@ -378,10 +380,7 @@ impl ScoreTree {
 
     /// Number of entries before member `id`.
     pub(crate) fn rank(&self, members: &MemberPool, id: u32) -> usize {
-        let key = ScoreKey {
-            score: members.score(id),
-            member: members.text(id),
-        };
+        let key = ScoreKey::of(members, id);
         let mut node = &self.root;
         let mut rank = 0;
         loop {
@@ -396,10 +395,7 @@ impl ScoreTree {
                 ScoreTreeNode::Inner(inner) => {
                     let (at, _) = inner.child_of(members, key);
                     inner.children[at].prefetch();
-                    rank += inner.counts[..at]
-                        .iter()
-                        .map(|count| *count as usize)
-                        .sum::<usize>();
+                    rank += inner.count_before(at);
                     node = &inner.children[at];
                 }
             }
@@ -424,10 +420,7 @@ impl ScoreTree {
                         return rank;
                     };
                     inner.children[at].prefetch();
-                    rank += inner.counts[..at]
-                        .iter()
-                        .map(|count| *count as usize)
-                        .sum::<usize>();
+                    rank += inner.count_before(at);
                     node = &inner.children[at];
                 }
             }
@@ -514,7 +507,7 @@ impl ScoreTreeNode {
                         .iter()
                         .all(|child| matches!(child, Self::Empty))
                 );
-                inner.count()
+                inner.count_before(inner.len())
             }
         }
     }
