@@ -47,6 +47,7 @@ const BANS: &[Ban] = &[
         within: &["src/", "tests/"],
         // A method of mlua's tables, which saves the allocations of their iterator.
         except: &[
+            "src/script/stdlib/args.rs",
             "src/script/stdlib/cjson/write.rs",
             "src/script/stdlib/cmsgpack/write.rs",
         ],
