@@ -365,11 +365,13 @@ fn a_damaged_restart_file_costs_its_damaged_part_and_redis_refuses_the_file() {
 
 #[test]
 fn rdbcompression_shrinks_each_type_and_redis_reads_the_result() {
-    const READS: [&str; 5] = [
+    const READS: [&str; 7] = [
         "GET short",
         "GET long",
         "HGET hash 7",
         "LRANGE list 0 -1",
+        "SCARD set",
+        "ZRANGE zset 0 -1",
         "XRANGE stream - +",
     ];
     let (_dir, dir) = directory();
@@ -381,6 +383,8 @@ fn rdbcompression_shrinks_each_type_and_redis_reads_the_result() {
         client.cmd(&["APPEND", "long", &value]);
         client.cmd(&["HSET", "hash", &number.to_string(), &value]);
         client.cmd(&["RPUSH", "list", &value]);
+        client.cmd(&["SADD", "set", &value]);
+        client.cmd(&["ZADD", "zset", &number.to_string(), &value]);
         client.cmd(&["XADD", "stream", "*", "page", &value]);
     }
     let [plain_bytes, bytes] = ["no", "yes"].map(|setting| {

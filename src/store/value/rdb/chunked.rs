@@ -95,7 +95,7 @@ pub(super) fn encode_elements(
     out: &mut Vec<u8>,
 ) -> Option<PartStart> {
     if let ValueRef::SortedSet(set) = value.as_ref() {
-        return encode_members(set, from, out);
+        return encode_members(set, dialect, from, out);
     }
     let mut cursor = if let Some(PartStart::Element(from)) = from {
         from
@@ -143,6 +143,7 @@ pub(super) fn encode_elements(
 /// Encodes members in ascending order, which is the fastest order for the target to insert.
 fn encode_members(
     set: SortedSetRef<'_>,
+    dialect: Dialect,
     from: Option<PartStart>,
     out: &mut Vec<u8>,
 ) -> Option<PartStart> {
@@ -159,7 +160,7 @@ fn encode_members(
     while body.len() < PART_BYTES
         && let Some((member, score)) = members.next()
     {
-        Dialect::Internal.put_element(&mut body, member);
+        dialect.put_element(&mut body, member);
         body.extend_from_slice(&score.to_le_bytes());
         last = Some((score, member));
         count += 1;
