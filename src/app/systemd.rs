@@ -21,6 +21,7 @@ use tokio::time::sleep;
 
 use larder_base::clock::BootTime;
 use larder_base::text::counted;
+use larder_cluster_rules::slot_table::TableVersion;
 use larder_hub::Hub;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder_monitor::{NotReady, readiness};
@@ -38,7 +39,7 @@ const RUNNING: &str = "running; `larder status` shows its health";
 struct Progress {
     loaded_bytes: u64,
     saved_keys: Option<u64>,
-    table_version: u64,
+    table_version: TableVersion,
     handed_over_at: BootTime,
 }
 

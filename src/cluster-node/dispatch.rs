@@ -31,7 +31,7 @@ use crate::transport::stream_link::StreamLink;
 use crate::transport::threads::run_on;
 use crate::transport::threads::task_result;
 use larder_cluster_rules::id::{NodeId, NodeProcess};
-use larder_cluster_rules::slot_table::{TableChange, TableVersion};
+use larder_cluster_rules::slot_table::{FullVersion, TableChange};
 use larder_hub::cluster::links::Link;
 use larder_raft::ProposeError;
 
@@ -338,7 +338,7 @@ async fn propose(node: &Arc<Node>, change: TableChange) -> RpcResponse {
     }
 }
 
-fn newer_table(node: &Arc<Node>, version: TableVersion) -> (RpcResponse, Vec<u8>) {
+fn newer_table(node: &Arc<Node>, version: FullVersion) -> (RpcResponse, Vec<u8>) {
     let table = node.ownership().newest();
     if table.full_version() <= version {
         return (RpcResponse::Done, Vec::new());

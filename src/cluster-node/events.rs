@@ -13,7 +13,7 @@ use larder_base::clock::millis;
 use larder_base::text::duration;
 use larder_cluster_rules::removal_forecast::KeyCount;
 use larder_cluster_rules::slot_set::SlotSet;
-use larder_cluster_rules::slot_table::SlotTable;
+use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
 use larder_hub::cluster::NodeState;
 use larder_hub::events::key_estimates::KeyEstimates;
 use larder_hub::events::losses::LossWatch;
@@ -82,11 +82,11 @@ pub(crate) async fn follow_tables(node: Arc<Node>) {
 
 /// The version after which losses are new to this process. Those before its join are old, or others
 /// have recorded them.
-fn known_version(node: &Node, before: &SlotTable, table: &SlotTable) -> u64 {
+fn known_version(node: &Node, before: &SlotTable, table: &SlotTable) -> TableVersion {
     match table.member(node.id()) {
         _ if before.lists(node.process()) => before.version,
         Some(own) if own.process() == node.process() => own.joined_at,
-        _ => u64::MAX,
+        _ => TableVersion::MAX,
     }
 }
 
@@ -151,7 +151,7 @@ fn changes(
     let is_known = before.cluster.is_bootstrapped()
         || table
             .member(node.id())
-            .is_some_and(|own| own.joined_at == 1);
+            .is_some_and(|own| own.joined_at == TableVersion::FIRST);
     let name = node.local().properties().name;
     let is_own_arrival = |event: &Event| {
         event.node == name && matches!(event.kind, EventKind::Joined | EventKind::Restarted)

@@ -8,14 +8,14 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 use larder_base::lock::{Mutex, RwLock};
-use larder_cluster_rules::slot_table::{Member, MembershipState};
+use larder_cluster_rules::slot_table::{Member, MembershipState, TableVersion};
 
 /// The process of this node as a member; see the module.
 pub struct LocalMember {
     properties: RwLock<Member>,
     status_reason: Mutex<String>,
     /// [`Member::joined_at`] of the earlier process that is known to serve no more.
-    replaceable: Mutex<Option<u64>>,
+    replaceable: Mutex<Option<TableVersion>>,
     has_left: AtomicBool,
     /// Whether the node has left, and the others no longer need its vote.
     departed: watch::Sender<bool>,

@@ -19,7 +19,9 @@ use crate::rpc::client::RpcClient;
 use crate::rpc::message::{RpcRequest, RpcResponse};
 use crate::slots::ownership::SlotOwnership;
 use larder_cluster_rules::id::NodeId;
-use larder_cluster_rules::slot_table::{ChangeError, SlotTable, TableChange, TableVersion};
+use larder_cluster_rules::slot_table::{
+    ChangeError, FullVersion, SlotTable, TableChange, TableVersion,
+};
 use larder_hub::Hub;
 use larder_raft::{Consensus, ProposeError};
 
@@ -95,7 +97,7 @@ impl TableClient {
     /// includes the change.
     ///
     /// # Errors The change was rejected, or its outcome is unknown.
-    pub async fn submit(&self, change: TableChange) -> Result<u64, SubmitError> {
+    pub async fn submit(&self, change: TableChange) -> Result<TableVersion, SubmitError> {
         let deadline = self.hub.run_time() + SUBMIT_TIMEOUT;
         while self.hub.run_time() < deadline {
             // A former voter may campaign for ever without knowing it. So this node proposes only
@@ -127,7 +129,10 @@ impl TableClient {
     }
 
     /// Like [`Self::submit`], but returns `None` if the slot table has the change already.
-    pub(crate) async fn ensure(&self, change: TableChange) -> Result<Option<u64>, SubmitError> {
+    pub(crate) async fn ensure(
+        &self,
+        change: TableChange,
+    ) -> Result<Option<TableVersion>, SubmitError> {
         match self.submit(change).await {
             Err(SubmitError::Rejected(ChangeError::NoChange)) => Ok(None),
             result => result.map(Some),
@@ -150,7 +155,7 @@ impl TableClient {
 
     /// Waits until this node has a table of `version` or later. Stops waiting soon, as the table
     /// may never arrive.
-    pub(crate) async fn wait_for_version(&self, version: u64) {
+    pub(crate) async fn wait_for_version(&self, version: TableVersion) {
         let mut tables = self.ownership.subscribe();
         let wait = tables.wait_for(|table| table.version >= version);
         if timeout(ARRIVAL, wait).await.is_err() {
@@ -195,7 +200,7 @@ impl TableClient {
     }
 
     /// Asks a node for a table later than `newer_than`, and [receives](Self::receive) it.
-    pub(crate) async fn fetch(&self, from: NodeId, newer_than: TableVersion) {
+    pub(crate) async fn fetch(&self, from: NodeId, newer_than: FullVersion) {
         let request = RpcRequest::FetchTable { newer_than };
         match self.rpc.call(from, &request, &[], RESPONSE_TIMEOUT).await {
             Ok(reply) if reply.response == RpcResponse::Table => {

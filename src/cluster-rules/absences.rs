@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::generation::Generation;
 use super::id::{NodeId, NodeProcess};
-use crate::slot_table::{Member, MembershipState, NewAbsence, SlotTable, TableChange};
+use crate::slot_table::{
+    Member, MembershipState, NewAbsence, SlotTable, TableChange, TableVersion,
+};
 use larder_base::clock::{RunTime, UnixTime};
 
 /// Time after the end of an outage within which a leader finds the members that have not returned
@@ -45,7 +47,7 @@ pub enum SnapshotProgress {
 #[derive(Clone, Copy, Debug)]
 struct Wait {
     /// The version of its absence.
-    version: u64,
+    version: TableVersion,
     /// The time from which it counts.
     since: RunTime,
     /// The operator of a recovery has declared that the member will not return.
@@ -110,7 +112,9 @@ impl Absences {
         }
         let known = std::mem::take(&mut self.waits);
         for member in table.members.iter().filter(|member| member.is_awaited()) {
-            let version = member.absence.map_or(0, |absence| absence.version);
+            let version = member
+                .absence
+                .map_or(TableVersion::NONE, |absence| absence.version);
             let new = Wait {
                 version,
                 since: now,

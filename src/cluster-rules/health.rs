@@ -435,7 +435,7 @@ mod tests {
     use crate::id::{NodeId, NodeProcess};
     use crate::slot_table::examples::{member, replicated};
     use crate::slot_table::in_sync::NO_REPLICAS;
-    use crate::slot_table::{Absence, Member, MembershipState, SlotRange, SlotTable};
+    use crate::slot_table::{Absence, Member, MembershipState, SlotRange, SlotTable, TableVersion};
     use larder_base::slot::SLOT_COUNT;
 
     fn id(number: u8) -> NodeId {
@@ -459,10 +459,10 @@ mod tests {
             end: (SLOT_COUNT - 1) as u16,
             owner: 0,
             target: 0,
-            epoch: 1,
-            continues: 0,
+            epoch: TableVersion(1),
+            continues: TableVersion::NONE,
             in_sync: NO_REPLICAS,
-            decided_at: 1,
+            decided_at: TableVersion(1),
         };
         SlotTable {
             members: (1..=3).map(member).collect(),

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::id::{NodeId, NodeProcess};
-use crate::slot_table::{Member, SlotTable, TableVersion};
+use crate::slot_table::{FullVersion, Member, SlotTable, TableVersion};
 use larder_base::clock::{BootTime, RunTime};
 use larder_base::invariant;
 
@@ -33,13 +33,13 @@ pub struct Lease {
     pub requested_at: BootTime,
     pub duration: Duration,
     /// The leader's slot table at the grant.
-    pub table: TableVersion,
+    pub table: FullVersion,
 }
 
 impl Lease {
     /// Its end (R1). `None` if the holder has `installed` an earlier table than the leader (R3), or
     /// one of another generation.
-    pub fn end(self, installed: TableVersion) -> Option<BootTime> {
+    pub fn end(self, installed: FullVersion) -> Option<BootTime> {
         let is_valid = installed.generation == self.table.generation && installed >= self.table;
         is_valid.then(|| self.requested_at + self.duration)
     }
@@ -78,7 +78,7 @@ pub struct LeaseTable {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct LeaseGrant {
     /// [`Member::joined_at`].
-    joined_at: u64,
+    joined_at: TableVersion,
     granted_at: RunTime,
     /// The latest start of a lease from an earlier leader, while the member has none from this one.
     inherited_at: Option<RunTime>,

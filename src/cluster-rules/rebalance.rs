@@ -13,7 +13,9 @@ use super::id::{NodeId, NodeProcess};
 use crate::databases;
 use crate::slot_placement::{self, Candidate, NO_OWNER};
 use crate::slot_set::SlotSet;
-use crate::slot_table::{Assignment, Member, MembershipState, Placement, SlotRange, SlotTable};
+use crate::slot_table::{
+    Assignment, Member, MembershipState, Placement, SlotRange, SlotTable, TableVersion,
+};
 use larder_base::clock::UnixTime;
 use larder_base::slot::SLOT_COUNT;
 use larder_base::sort::ColdSort;
@@ -166,12 +168,12 @@ fn move_towards_quotas(targets: &mut [u16], slots: &[SlotRange], candidates: &[C
 
 /// Ranges of all slot numbers, most recently acquired first.
 fn slots_by_recency(targets: &[u16], slots: &[SlotRange]) -> Vec<Range<usize>> {
-    let mut ranges: Vec<(u64, Range<usize>)> = Vec::new();
+    let mut ranges: Vec<(TableVersion, Range<usize>)> = Vec::new();
     for (number, (target, slot)) in targets.iter().zip(slots).enumerate() {
         let epoch = if *target == slot.owner {
             slot.epoch
         } else {
-            u64::MAX
+            TableVersion::MAX
         };
         match ranges.last_mut() {
             Some((last, range)) if *last == epoch => range.end += 1,

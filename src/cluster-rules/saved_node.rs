@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
 use crate::slot_set::SlotSet;
-use crate::slot_table::{SlotRange, SlotTable};
+use crate::slot_table::{SlotRange, SlotTable, TableVersion};
 use larder_base::format::{FormatLevels, UnknownLevel};
 
 /// See the module.
@@ -28,8 +28,9 @@ impl SavedNode {
     /// The slots of this snapshot that have started empty since, by the `table` that lists the next
     /// process.
     pub fn lost_slots(&self, table: &SlotTable) -> SlotSet {
-        let emptied =
-            table.slots_where(|range| range.epoch > self.table.version && range.continues == 0);
+        let emptied = table.slots_where(|range| {
+            range.epoch > self.table.version && range.continues == TableVersion::NONE
+        });
         let held = SlotSet::from_ranges(&self.complete).union(&self.table.owned_slots(self.id));
         held.intersection(&emptied)
             .without(&table.in_sync_slots(self.id))

@@ -12,7 +12,7 @@ use larder::cluster_rules::id::{ClusterId, NodeId, NodeProcess};
 use larder::cluster_rules::rebalance;
 use larder::cluster_rules::routing::RoutingView;
 use larder::cluster_rules::slot_table::paths::{Diagnosis, NodePath};
-use larder::cluster_rules::slot_table::{Member, Sickness, SlotTable, TableChange};
+use larder::cluster_rules::slot_table::{Member, Sickness, SlotTable, TableChange, TableVersion};
 use larder::config::Config;
 use larder::hub::Hub;
 use larder::hub::cluster::{NodeState, NodeStatus, PeerStatus};
@@ -117,7 +117,7 @@ fn cluster_node() -> Arc<Hub> {
         id,
         alive: true,
         last_heard: UnixTime::ZERO,
-        table_version: 0,
+        table_version: TableVersion::NONE,
     };
     hub.cluster.set_status(NodeStatus {
         node_id: ids[0],

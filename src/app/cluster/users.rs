@@ -14,7 +14,7 @@ use tracing::warn;
 
 use larder_base::file::{self, FILE_MODE};
 use larder_cluster_node::node::Node;
-use larder_cluster_rules::slot_table::TableVersion;
+use larder_cluster_rules::slot_table::FullVersion;
 use larder_cluster_rules::slot_table::settings::SETTINGS_MAX_BYTES;
 use larder_command::acl::sources::{self, AgreedUsers};
 use larder_config::Config;
@@ -64,7 +64,7 @@ pub(crate) async fn save_changes(node: Arc<Node>) {
     };
     let mut tables = node.ownership().subscribe();
     // A cluster that has never had users needs no file.
-    let mut saved = (!path.exists()).then(TableVersion::default);
+    let mut saved = (!path.exists()).then(FullVersion::default);
     loop {
         let table = Arc::clone(&tables.borrow_and_update());
         let version = AgreedUsers::version_in(&table);

@@ -24,7 +24,7 @@ use larder_base::limits::DEMOTION_TIMEOUT;
 use larder_cluster_rules::id::{NodeId, NodeProcess};
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_cluster_rules::slot_table::{
-    ChangeError, Member, MembershipState, NewAbsence, SlotTable, TableChange,
+    ChangeError, Member, MembershipState, NewAbsence, SlotTable, TableChange, TableVersion,
 };
 use larder_hub::cluster::AdminError;
 
@@ -193,7 +193,7 @@ fn deadline(node: &Node) -> BootTime {
 /// counts once, so a shutdown ends even in a cluster that never settles.
 #[derive(Default)]
 struct Progress {
-    table_version: u64,
+    table_version: TableVersion,
     /// The slots that each member has owned, and those of which it has had an in-sync copy.
     reached: BTreeMap<NodeId, [SlotSet; 2]>,
     copy_bytes: u64,
@@ -331,7 +331,7 @@ async fn submit_state(
     node: &Arc<Node>,
     NodeProcess { id, incarnation }: NodeProcess,
     state: MembershipState,
-) -> Result<Option<u64>, AdminError> {
+) -> Result<Option<TableVersion>, AdminError> {
     let has_state = || {
         let table = node.ownership().table();
         table
@@ -479,6 +479,7 @@ async fn until_not_needed(node: &Node, are_enough: impl Fn(&[NodeId]) -> bool) {
 #[cfg(test)]
 mod tests {
     use super::{AtomicU64, Ordering, Progress};
+    use larder_cluster_rules::slot_table::TableVersion;
     use larder_cluster_rules::slot_table::examples::{replicated, table_of};
 
     #[test]
@@ -497,7 +498,7 @@ mod tests {
             (table_of(1), 0, true),
         ];
         for (version, (mut table, sent_bytes, expected)) in (1..).zip(steps) {
-            table.version = version;
+            table.version = TableVersion(version);
             longest_copy_bytes.fetch_max(sent_bytes, Ordering::Relaxed);
             let has_advanced = progress.advance(&table, &longest_copy_bytes);
             assert_eq!(has_advanced, expected, "step {version}");

@@ -15,7 +15,9 @@ use crate::table_client::SubmitError;
 use crate::tick;
 use larder_cluster_rules::databases::load::DatabaseLoad;
 use larder_cluster_rules::generation::Generation;
-use larder_cluster_rules::slot_table::{ChangeError, Member, TableChange, TableVersion};
+use larder_cluster_rules::slot_table::{
+    ChangeError, FullVersion, Member, TableChange, TableVersion,
+};
 
 /// Maximum time between two checks of this node's entry in the slot table.
 const CHECK: Duration = Duration::from_secs(1);
@@ -42,7 +44,9 @@ pub(crate) async fn register(node: Arc<Node>) {
         let load = load.get_or_insert_with(|| DatabaseLoad::resumed(own.weight, earlier_weight));
         let member = Member {
             state: listed.as_ref().map_or(own.state, |listed| listed.state),
-            joined_at: listed.as_ref().map_or(0, |listed| listed.joined_at),
+            joined_at: listed
+                .as_ref()
+                .map_or(TableVersion::NONE, |listed| listed.joined_at),
             sickness: listed.as_ref().and_then(|listed| listed.sickness),
             weight: weight_for_hash_slots(&node, load, own.weight),
             ..own
@@ -131,8 +135,8 @@ async fn update_addresses(node: &Arc<Node>, view: &MembershipView) {
     checks.join_all().await;
 }
 
-fn announced_version(peer: &PeerMetadata) -> TableVersion {
-    TableVersion {
+fn announced_version(peer: &PeerMetadata) -> FullVersion {
+    FullVersion {
         generation: Generation(peer.metadata.table_generation as u32),
         version: peer.metadata.table_version,
     }

@@ -22,7 +22,7 @@ use crate::transport::peer_error::PeerError;
 use larder_base::clock::{BootTime, RunTime, UnixTime};
 use larder_cluster_rules::id::NodeId;
 use larder_cluster_rules::removal_forecast::{Awaited, NodeSize, Obstacle, Step};
-use larder_cluster_rules::slot_table::{MembershipState, TableVersion};
+use larder_cluster_rules::slot_table::{FullVersion, MembershipState};
 use larder_hub::cluster::{NodeState, NodeStatus, PeerConnectionStatus, PeerStatus, node_memory};
 use larder_raft::RaftStatus;
 
@@ -59,7 +59,7 @@ pub(crate) async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
         if status.state != before {
             let version = node.ownership().table().version;
             tracing::debug!(
-                version,
+                version = version.0,
                 reason = status.reason,
                 "the state is now {}",
                 status.state.name()
@@ -146,7 +146,7 @@ fn peer_error_counts(node: &Arc<Node>) -> Vec<(&'static str, u64)> {
 }
 
 fn announce_status(node: &Arc<Node>, status: &NodeStatus) {
-    let TableVersion {
+    let FullVersion {
         generation,
         version,
     } = node.ownership().table().full_version();

@@ -12,6 +12,7 @@ use larder_base::slot::SpreadDatabase;
 use larder_cluster_rules::health::{Bottleneck, TimeoutAdvice};
 use larder_cluster_rules::id::{ClusterId, NodeId, NodeProcess};
 use larder_cluster_rules::removal_forecast::{KeyCount, NodeMemory};
+use larder_cluster_rules::slot_table::TableVersion;
 use larder_hub::stats::cluster::{Counters, NodeTotals};
 
 /// Metadata of a node, except its id and incarnation.
@@ -41,7 +42,7 @@ pub struct NodeMetadata {
     pub spread: SpreadDatabase,
     pub levels: FormatLevels,
     pub table_generation: u64,
-    pub table_version: u64,
+    pub table_version: TableVersion,
     /// Not bootstrapped while the node belongs to no cluster.
     pub cluster: ClusterId,
     /// The node cannot write its Raft state. It may still serve slots.
@@ -107,7 +108,10 @@ impl NodeMetadata {
             flag("dir", self.has_dir),
             text("spread", self.spread.number().to_string()),
             text("levels", self.levels.to_string()),
-            text("table", join(&[self.table_generation, self.table_version])),
+            text(
+                "table",
+                join(&[self.table_generation, self.table_version.0]),
+            ),
             text(
                 "cluster",
                 if self.cluster.is_bootstrapped() {
@@ -209,7 +213,7 @@ impl NodeMetadata {
             "dir" => self.has_dir = !value.is_empty(),
             "spread" => self.spread = SpreadDatabase::new(value.parse().ok()?)?,
             "levels" => self.levels = value.parse().ok()?,
-            "table" => [self.table_generation, self.table_version] = split(value)?,
+            "table" => [self.table_generation, self.table_version.0] = split(value)?,
             "cluster" if value.is_empty() => self.cluster = ClusterId(0),
             "cluster" => self.cluster = ClusterId(u128::from_str_radix(value, 16).ok()?),
             "voteless" => self.cannot_vote = !value.is_empty(),
@@ -293,6 +297,7 @@ mod tests {
     use larder_base::slot::SpreadDatabase;
     use larder_cluster_rules::id::{ClusterId, NodeId};
     use larder_cluster_rules::removal_forecast::{KeyCount, NodeMemory};
+    use larder_cluster_rules::slot_table::TableVersion;
     use larder_hub::stats::cluster::NodeTotals;
 
     fn read(values: &[(String, String)]) -> Result<(NodeId, u64, NodeMetadata), MetadataError> {
@@ -322,7 +327,7 @@ mod tests {
             spread: SpreadDatabase::new(15).expect("a database"),
             levels: FormatLevels::of_release(7),
             table_generation: 2,
-            table_version: 77,
+            table_version: TableVersion(77),
             cluster: ClusterId(5),
             cannot_vote: true,
             timeout_advice: Some(TimeoutAdvice {

@@ -153,7 +153,7 @@ mod tests {
             );
         }
         let mut returned = table.clone();
-        returned.members[0].joined_at += 1;
+        returned.members[0].joined_at = receiver_joined_at.next();
         assert!(
             receivers.update(&returned, own),
             "this node may have missed a notice"

@@ -7,13 +7,13 @@
 use std::sync::Arc;
 
 use larder_cluster_rules::slot_table::settings::AgreedSettings;
-use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
+use larder_cluster_rules::slot_table::{FullVersion, SlotTable};
 
 /// The settings of a kind are always sent if they are smaller.
 const OMITTED_MIN_BYTES: usize = 2 * 1024;
 
 /// Encodes a table for a node that has the version `known`; with `None`, the whole table.
-pub fn encode(table: &SlotTable, known: Option<TableVersion>) -> Vec<u8> {
+pub fn encode(table: &SlotTable, known: Option<FullVersion>) -> Vec<u8> {
     let known_version = known
         .filter(|known| known.generation == table.generation)
         .map(|known| known.version);

@@ -14,7 +14,7 @@ use larder_cluster_rules::absences::SnapshotProgress;
 use larder_cluster_rules::bootstrap;
 use larder_cluster_rules::id::{NodeId, NodeProcess};
 use larder_cluster_rules::sickness::{Finding, Measurement};
-use larder_cluster_rules::slot_table::{ChangeResult, TableChange, TableVersion};
+use larder_cluster_rules::slot_table::{ChangeResult, FullVersion, TableChange, TableVersion};
 use larder_hub::pubsub::forward::Scope;
 use larder_store::compression::DictionaryName;
 use larder_store::replication::incoming::LostKey;
@@ -50,7 +50,7 @@ pub struct LeaseRequest {
     pub id: NodeId,
     pub incarnation: u64,
     /// Version of the requester's slot table.
-    pub table_version: TableVersion,
+    pub table_version: FullVersion,
     /// [`voters_digest`] of the voters that the requester knows.
     pub voters_digest: u32,
 }
@@ -69,7 +69,7 @@ pub struct DemandNotice {
     pub number: u64,
     /// The version at which the receiver joined or returned. An absence voids the notice, because
     /// an absent member is not told of changes.
-    pub receiver_joined_at: u64,
+    pub receiver_joined_at: TableVersion,
     pub is_wanted: bool,
 }
 
@@ -89,7 +89,7 @@ pub struct CopyRequest {
     /// Expected memory of the keys; 0 if the replica only lacks some changes.
     pub bytes: u64,
     /// Version of the sender's slot table.
-    pub table: TableVersion,
+    pub table: FullVersion,
 }
 
 /// Request to another node. Some are sent as notifications, without a response.
@@ -106,7 +106,7 @@ pub enum RpcRequest {
     /// Request for the current voters.
     GetVoters,
     /// Request for a newer slot table.
-    FetchTable { newer_than: TableVersion },
+    FetchTable { newer_than: FullVersion },
     /// A slot table, in the payload. As a notification it was just committed; as a request it comes
     /// from a new leader.
     TableUpdate,
@@ -134,7 +134,7 @@ pub enum RpcRequest {
         copy: CopyNumber,
         /// Version of the sender's slot table. The replica needs this one or a later one: it may
         /// own some of the slots by now, with the keys of its copies.
-        table: TableVersion,
+        table: FullVersion,
     },
     /// Start of a first copy: the replica prepares the slots. The payload may be that of
     /// [`Self::OfferDictionary`].
@@ -144,7 +144,7 @@ pub enum RpcRequest {
     /// The sender has paused these slots, and will propose the receiver as their owner.
     PrepareHandOver {
         slots: Vec<(u16, u16)>,
-        table: TableVersion,
+        table: FullVersion,
     },
     /// Request for the checksums of the replica's copies of these slots.
     Checksums { slots: Vec<(u16, u16)>, seed: u64 },
@@ -240,7 +240,7 @@ pub enum RpcResponse {
         lease_ns: u64,
         /// The holder needs this slot table or a later one (R3). The payload has it, unless the
         /// holder does.
-        table_version: TableVersion,
+        table_version: FullVersion,
         /// The current voters, unless the holder knows them.
         voters: Option<Vec<NodeId>>,
     },

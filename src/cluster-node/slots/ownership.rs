@@ -44,7 +44,7 @@ use larder_cluster_rules::routing::RoutingView;
 use larder_cluster_rules::saved_node::SavedNode;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_cluster_rules::slot_table::in_sync::NO_REPLICAS;
-use larder_cluster_rules::slot_table::{Member, SlotRange, SlotTable};
+use larder_cluster_rules::slot_table::{Member, SlotRange, SlotTable, TableVersion};
 use larder_hub::Hub;
 use larder_store::replication::slots::{PURGED_PER_STEP, SlotRole};
 
@@ -76,8 +76,8 @@ pub struct SlotOwnership {
 /// resumes and ends many slots at once. A lost slot may be dirty here while another node serves it.
 pub(super) struct OwnershipState {
     pub(super) view: Arc<RoutingView>,
-    /// For each slot the epoch of the ownership that its keys belong to; 0 for none.
-    pub(super) epochs: Vec<u64>,
+    /// For each slot the epoch of the ownership that its keys belong to; `NONE` without one.
+    pub(super) epochs: Vec<TableVersion>,
     pub(super) copies: Copies,
     /// Slots that may have stale keys.
     pub(super) dirty: SlotSet,
@@ -100,7 +100,7 @@ pub(super) struct OwnershipState {
 impl OwnershipState {
     pub(super) fn taken_over(&self) -> SlotSet {
         all_slots()
-            .filter(|slot| self.epochs[usize::from(slot.number())] != 0)
+            .filter(|slot| self.epochs[usize::from(slot.number())] != TableVersion::NONE)
             .collect()
     }
 }
@@ -120,7 +120,7 @@ impl SlotOwnership {
     pub fn new(hub: Arc<Hub>, process: NodeProcess, known_cluster: ClusterId) -> Self {
         let state = OwnershipState {
             view: Arc::new(RoutingView::new(Arc::default(), process.id)),
-            epochs: vec![0; ALL_SLOTS_COUNT],
+            epochs: vec![TableVersion::NONE; ALL_SLOTS_COUNT],
             copies: Copies::default(),
             dirty: SlotSet::default(),
             paused: SlotSet::default(),
@@ -330,7 +330,7 @@ impl SlotOwnership {
     /// Returns the slots that this node has lost, also if it owns them again in another epoch.
     fn revoke(&self, state: &mut OwnershipState, table: &SlotTable) -> SlotSet {
         let mut lost = SlotSet::default();
-        let mut present = vec![0; ALL_SLOTS_COUNT];
+        let mut present = vec![TableVersion::NONE; ALL_SLOTS_COUNT];
         for range in table.owned_ranges(self.process.id) {
             present[range.numbers()].fill(range.epoch);
         }
@@ -338,8 +338,8 @@ impl SlotOwnership {
             let own = &mut state.epochs[usize::from(slot.number())];
             // With another epoch, a different node may have served the slot in between, and the
             // keys here are stale (R14).
-            if *own != 0 && *own != epoch {
-                *own = 0;
+            if *own != TableVersion::NONE && *own != epoch {
+                *own = TableVersion::NONE;
                 state.paused.remove(slot);
                 state.unlogged.all.remove(slot);
                 state.unlogged.continued.remove(slot);
@@ -393,7 +393,9 @@ impl SlotOwnership {
         for range in view.table.owned_ranges(self.process.id) {
             for slot in (range.start..=range.end).filter_map(Slot::new) {
                 if state.epochs[usize::from(slot.number())] != range.epoch {
-                    let lacks_copy = has_keys && range.continues != 0 && !complete.contains(slot);
+                    let lacks_copy = has_keys
+                        && range.continues != TableVersion::NONE
+                        && !complete.contains(slot);
                     // Served empty, the slot would make its replicas drop the last keys (R18). But
                     // if it was given back and has come here again, no in-sync member had the keys,
                     // and it would circle for ever.
@@ -447,7 +449,10 @@ impl SlotOwnership {
     fn take_over(state: &mut OwnershipState, slot: Slot, range: &SlotRange, has_copy: bool) {
         state.epochs[usize::from(slot.number())] = range.epoch;
         // A recovery may return a slot to an owner that has given its keys away since.
-        if !has_copy && (range.continues != 0 || state.view.table.predates_recovery(range.epoch)) {
+        if !has_copy
+            && (range.continues != TableVersion::NONE
+                || state.view.table.predates_recovery(range.epoch))
+        {
             state.unannounced_losses.insert(slot);
         }
         if range.in_sync != NO_REPLICAS {
@@ -629,7 +634,7 @@ fn all_slots() -> impl Iterator<Item = Slot> {
 mod tests {
     use super::is_successor;
     use larder_cluster_rules::id::ClusterId;
-    use larder_cluster_rules::slot_table::{SlotTable, TableChange};
+    use larder_cluster_rules::slot_table::{SlotTable, TableChange, TableVersion};
 
     fn table(cluster: u128, version: u64) -> SlotTable {
         let mut table = SlotTable::default();
@@ -641,7 +646,7 @@ mod tests {
                 replicas: 0,
             })
             .expect("the first change");
-        table.version = version;
+        table.version = TableVersion(version);
         table
     }
 

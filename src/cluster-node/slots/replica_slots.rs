@@ -15,7 +15,7 @@ use crate::slots::ownership::{OwnershipState, SlotOwnership};
 use larder_cluster_rules::copy_states::{LocalCopy, LocalEvent};
 use larder_cluster_rules::id::{NodeId, NodeProcess};
 use larder_cluster_rules::slot_set::SlotSet;
-use larder_cluster_rules::slot_table::SlotTable;
+use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
 
 impl SlotOwnership {
     /// Adjusts the copies to a new slot table. This node has owned the `lost` slots.
@@ -37,7 +37,7 @@ impl SlotOwnership {
                 let end = old.end.min(range.end);
                 if old.epoch == range.epoch {
                     unchanged.insert_range(start, end);
-                } else if range.continues != 0 {
+                } else if range.continues != TableVersion::NONE {
                     // This node may have missed a hand-over, so the epoch of its copy may be an
                     // earlier one.
                     continued.insert_range(start, end);

@@ -13,6 +13,7 @@ use larder_base::wait::WakeEvent;
 use larder_cluster_rules::copy_states::{LocalCopy, LocalEvent};
 use larder_cluster_rules::saved_node::SavedNode;
 use larder_cluster_rules::slot_set::SlotSet;
+use larder_cluster_rules::slot_table::TableVersion;
 
 impl SlotOwnership {
     /// Stops serving and replicating for good, so that no command or primary changes a key any
@@ -118,7 +119,7 @@ impl SlotOwnership {
         state.unannounced_losses = SlotSet::default();
         state.withheld = SlotSet::from_ranges(&saved.outdated).intersection(&owned);
         for slot in state.withheld.iter().collect::<Vec<Slot>>() {
-            state.epochs[usize::from(slot.number())] = 0;
+            state.epochs[usize::from(slot.number())] = TableVersion::NONE;
             state.unlogged.all.remove(slot);
         }
 

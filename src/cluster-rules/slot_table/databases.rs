@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::entries::UNOWNED;
-use super::{ChangeError, SlotRange, SlotTable};
+use super::{ChangeError, SlotRange, SlotTable, TableVersion};
 use crate::id::NodeId;
 use crate::slot_set::SlotSet;
 use larder_base::slot::Slot;
@@ -20,7 +20,7 @@ pub struct NewDatabase {
     /// them, too.
     pub replicas: Vec<NodeId>,
     /// Version of the table on which it is based.
-    pub known: u64,
+    pub known: TableVersion,
 }
 
 /// A node is configured with another spread database than its cluster has. Its keys would get
@@ -94,7 +94,7 @@ impl SlotTable {
             target: owner,
             ..UNOWNED.with_bounds(new.slot, new.slot)
         }
-        .assigned_to(owner, self.version + 1);
+        .assigned_to(owner, self.version.next());
         for replica in new.replicas.iter().filter(|replica| **replica != new.owner) {
             range.add_replica(
                 self.accepting_index(*replica)

@@ -2,7 +2,7 @@
 //! change affects.
 
 use super::in_sync::NO_REPLICAS;
-use super::{SlotRange, SlotTable};
+use super::{SlotRange, SlotTable, TableVersion};
 use crate::slot_placement::NO_OWNER;
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::slot::SLOT_COUNT;
@@ -13,20 +13,20 @@ pub(super) const UNOWNED: SlotRange = SlotRange {
     end: 0,
     owner: NO_OWNER,
     target: NO_OWNER,
-    epoch: 0,
-    continues: 0,
+    epoch: TableVersion::NONE,
+    continues: TableVersion::NONE,
     in_sync: NO_REPLICAS,
-    decided_at: 0,
+    decided_at: TableVersion::NONE,
 };
 
 impl SlotRange {
     /// The slots after a failover to `owner`. They keep their keys if that member is in sync, and
     /// start empty otherwise.
-    pub(crate) fn assigned_to(self, owner: u16, version: u64) -> Self {
+    pub(crate) fn assigned_to(self, owner: u16, version: TableVersion) -> Self {
         let continues = if self.in_sync.contains(&owner) {
             self.epoch
         } else {
-            0
+            TableVersion::NONE
         };
         Self {
             owner,
@@ -40,7 +40,12 @@ impl SlotRange {
 
     /// The slots after a hand-over to an in-sync member. All copies are equal then, so with
     /// `keeps_copies` the former owner and the other replicas are in sync.
-    pub(crate) fn handed_to(mut self, owner: u16, keeps_copies: bool, version: u64) -> Self {
+    pub(crate) fn handed_to(
+        mut self,
+        owner: u16,
+        keeps_copies: bool,
+        version: TableVersion,
+    ) -> Self {
         let assigned = self.assigned_to(owner, version);
         self.remove_replica(usize::from(owner), version);
         self.add_replica(self.owner);
@@ -63,7 +68,7 @@ impl SlotRange {
     }
 
     /// Removes the member with this index from the in-sync members.
-    pub(crate) fn remove_replica(&mut self, index: usize, version: u64) {
+    pub(crate) fn remove_replica(&mut self, index: usize, version: TableVersion) {
         if let Some(place) = self
             .in_sync
             .iter_mut()

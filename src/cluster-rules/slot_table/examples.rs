@@ -9,7 +9,7 @@ use larder_base::slot::SLOT_COUNT;
 use super::in_sync::ReplicaChange;
 use super::{
     ClientAddress, ClusterId, Member, MembershipState, NewAbsence, NodeId, NodeProcess, SlotRange,
-    SlotTable, TableChange,
+    SlotTable, TableChange, TableVersion,
 };
 use crate::rebalance;
 use crate::slot_set::SlotSet;
@@ -93,7 +93,9 @@ pub fn absent(
 ) -> TableChange {
     let begin = |number: &u8| {
         let id = member(*number).id;
-        let joined_at = table.member(id).map_or(0, |known| known.joined_at);
+        let joined_at = table
+            .member(id)
+            .map_or(TableVersion::NONE, |known| known.joined_at);
         NewAbsence {
             id,
             joined_at,
@@ -315,6 +317,6 @@ pub fn cluster_slots_entries(table: &SlotTable) -> usize {
 }
 
 /// Slots that have started empty after this version, and have not moved since.
-pub fn emptied_since(table: &SlotTable, version: u64) -> SlotSet {
-    table.slots_where(|range| range.epoch > version && range.continues == 0)
+pub fn emptied_since(table: &SlotTable, version: TableVersion) -> SlotSet {
+    table.slots_where(|range| range.epoch > version && range.continues == TableVersion::NONE)
 }

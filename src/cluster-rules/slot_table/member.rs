@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::TableVersion;
 use crate::id::{NodeId, NodeProcess};
 use larder_base::clock::UnixTime;
 use larder_base::format::FormatLevels;
@@ -87,7 +88,7 @@ pub enum MembershipState {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Absence {
     /// Table version that began it.
-    pub version: u64,
+    pub version: TableVersion,
     /// Time of its begin, for operators.
     #[serde(rename = "since_ms")]
     pub since: UnixTime,
@@ -158,7 +159,7 @@ pub struct Member {
     /// The levels that its program reads.
     pub levels: FormatLevels,
     /// Table version at which this process joined, or returned from an absence. The table sets it.
-    pub joined_at: u64,
+    pub joined_at: TableVersion,
     /// `None` while the member is present. The table sets it.
     pub absence: Option<Absence>,
     /// The leader sets it. It outlasts an absence, but not the process.
@@ -180,7 +181,7 @@ impl Member {
             lease_ms: 0,
             has_dir: false,
             levels: FormatLevels::default(),
-            joined_at: 0,
+            joined_at: TableVersion::NONE,
             absence: None,
             sickness: None,
         }

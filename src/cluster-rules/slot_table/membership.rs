@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::in_sync::NO_REPLICAS;
 use super::stopped::StoppedCopies;
-use super::{Absence, ChangeError, Member, MembershipState, SlotTable};
+use super::{Absence, ChangeError, Member, MembershipState, SlotTable, TableVersion};
 use crate::id::{ClusterId, NodeId, NodeProcess};
 use crate::slot_placement::NO_OWNER;
 use larder_base::clock::UnixTime;
@@ -25,7 +25,7 @@ pub struct NewAbsence {
     pub id: NodeId,
     /// [`Member::joined_at`], because the member may have returned from an absence or restarted
     /// since.
-    pub joined_at: u64,
+    pub joined_at: TableVersion,
     /// Its state from now on.
     pub state: MembershipState,
     #[serde(rename = "since_ms")]
@@ -155,7 +155,7 @@ impl SlotTable {
         let known = self.member(member.id);
         let same = known.filter(|known| known.incarnation == member.incarnation);
         Member {
-            joined_at: self.version + 1,
+            joined_at: self.version.next(),
             absence: None,
             sickness: same.and_then(|same| same.sickness),
             ..member.clone()
@@ -241,7 +241,7 @@ impl SlotTable {
         }
 
         // Its streams have ended, so its copies and those of its slots must be compared again.
-        let version = self.version + 1;
+        let version = self.version.next();
         if predecessor.is_some() {
             self.edit_all(|slot| {
                 if usize::from(slot.owner) == at || slot.in_sync.contains(&(at as u16)) {
@@ -315,7 +315,7 @@ impl SlotTable {
             let is_replaced = state == MembershipState::Draining;
             self.members[at].state = state;
             self.members[at].absence = Some(Absence {
-                version: self.version + 1,
+                version: self.version.next(),
                 since,
                 wait_s,
                 is_replaced,
@@ -360,7 +360,7 @@ impl SlotTable {
     pub(super) fn end_wait(
         &mut self,
         id: NodeId,
-        version: u64,
+        version: TableVersion,
         forgets: bool,
     ) -> Result<(), ChangeError> {
         let absence = self
@@ -386,7 +386,7 @@ impl SlotTable {
     /// which voids a hand-over to it. A slot with an absent owner gets no writes, so the copy stays
     /// valid.
     fn record_lost_replica(&mut self, at: usize, copies: StoppedCopies) {
-        let version = self.version + 1;
+        let version = self.version.next();
         let is_present: Vec<bool> = self.members.iter().map(Member::is_present).collect();
         self.edit_all(|slot| {
             if is_present.get(usize::from(slot.owner)) == Some(&true)
@@ -403,7 +403,7 @@ impl SlotTable {
     /// Records that the keys of a member are gone. Its slots keep their epochs, which their
     /// replicas continue.
     fn drop_keys_of(&mut self, at: usize) {
-        let version = self.version + 1;
+        let version = self.version.next();
         self.edit_all(|slot| {
             slot.remove_replica(at, version);
             if usize::from(slot.owner) == at {
@@ -443,7 +443,7 @@ impl SlotTable {
                 self.remove(at);
             }
         }
-        self.unplaced_since = Some(self.version + 1);
+        self.unplaced_since = Some(self.version.next());
     }
 }
 

@@ -29,6 +29,7 @@ pub(crate) mod replica_plan;
 pub mod settings;
 mod stopped;
 pub(crate) mod validate;
+mod version;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -52,6 +53,7 @@ pub use in_sync::batch::Batch;
 pub use member::{Absence, ClientAddress, ClientNetwork, Member, MembershipState, Sickness};
 pub use membership::{ClusterSize, NewAbsence};
 pub use placed::{Assignment, Placement, SlotMigration};
+pub use version::{FullVersion, TableVersion};
 
 /// Consecutive slots with the same state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,16 +67,16 @@ pub struct SlotRange {
     /// The member that should own the slots. They migrate while it is not the owner.
     pub target: u16,
     /// Table version at which the owner received the slots.
-    pub epoch: u64,
-    /// Epoch whose keys the owner took over, in a hand-over or a failover; 0 if the slots started
-    /// empty.
-    pub continues: u64,
+    pub epoch: TableVersion,
+    /// Epoch whose keys the owner took over, in a hand-over or a failover; [`TableVersion::NONE`]
+    /// if the slots started empty.
+    pub continues: TableVersion,
     /// Members that have all acknowledged writes, as ascending indices into [`SlotTable::members`].
     /// The owner is not among them. Unused places have [`NO_OWNER`].
     #[serde(with = "in_sync::encoding")]
     pub in_sync: [u16; REPLICAS_MAX],
     /// Table version of the last decision on the owner or the in-sync members.
-    pub decided_at: u64,
+    pub decided_at: TableVersion,
 }
 
 impl SlotRange {
@@ -131,7 +133,7 @@ pub enum TableChange {
     EndWait {
         id: NodeId,
         /// [`Absence::version`], because the member may have returned since.
-        absence: u64,
+        absence: TableVersion,
         /// Whether the table forgets the member, too.
         forgets: bool,
     },
@@ -150,7 +152,7 @@ pub enum TableChange {
         incarnation: u64,
         changes: Vec<ReplicaChange>,
         /// Version of the table on which the primary based the proposal.
-        known: u64,
+        known: TableVersion,
     },
     /// Makes an in-sync replica the owner of slots. The primary has paused the slots, and the
     /// replicas have all writes. Slots are left out as by [`Self::SetInSync`].
@@ -163,7 +165,7 @@ pub enum TableChange {
         /// First and last slots of ascending ranges.
         slots: Vec<(u16, u16)>,
         /// Version of the table on which the primary based the proposal.
-        known: u64,
+        known: TableVersion,
     },
     /// Recovers the cluster after the loss of most voters: `table` continues in a new generation.
     Recover {
@@ -221,18 +223,8 @@ pub enum ChangeError {
     NoTarget,
 }
 
-/// Version of a slot table across recoveries. Later tables compare greater.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub struct TableVersion {
-    pub generation: Generation,
-    /// Counts the changes. It continues after a recovery.
-    pub version: u64,
-}
-
 /// Version that a change made, or the reason for its refusal.
-pub type ChangeResult = Result<u64, ChangeError>;
+pub type ChangeResult = Result<TableVersion, ChangeError>;
 
 /// Members, and the owners and replicas of slots. The module documentation has the invariants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -242,7 +234,7 @@ pub struct SlotTable {
     /// Changes at each recovery and outranks the version. See [`generation`](super::generation).
     pub generation: Generation,
     /// Number of changes, plus the jumps at recoveries.
-    pub version: u64,
+    pub version: TableVersion,
     pub cluster: ClusterId,
     /// Fixed at the bootstrap.
     pub spread: SpreadDatabase,
@@ -252,13 +244,13 @@ pub struct SlotTable {
     /// Ascending; empty before the bootstrap.
     pub ranges: Vec<SlotRange>,
     /// Version of the last change of the members, until a placement has followed it.
-    pub unplaced_since: Option<u64>,
+    pub unplaced_since: Option<TableVersion>,
     /// Number of replicas that each slot should have; 0 for none.
     pub replicas: u8,
     /// The version that has listed each broken path. Read it by [`Self::broken_paths`].
-    pub broken_since: BTreeMap<NodePath, u64>,
+    pub broken_since: BTreeMap<NodePath, TableVersion>,
     /// Version of the last change of the sick members. All nodes name its events after it.
-    pub sickness_version: u64,
+    pub sickness_version: TableVersion,
     /// By the name of their kind. A node keeps the kinds that it does not know. Versions of the
     /// table share the kinds that have not changed.
     pub settings: BTreeMap<String, Arc<AgreedSettings>>,
@@ -338,7 +330,7 @@ impl SlotTable {
             TableChange::Recover { generation, table } => return self.recover(*generation, table),
         }
 
-        self.version += 1;
+        self.version = self.version.next();
         // All voters apply the same change, so a failed check would abort them together, and again
         // at each start. A release build therefore does not check.
         debug_assert_eq!(self.validate(), Ok(()));
@@ -352,8 +344,8 @@ impl SlotTable {
     }
 
     /// Generation and version. Later tables compare greater.
-    pub fn full_version(&self) -> TableVersion {
-        TableVersion {
+    pub fn full_version(&self) -> FullVersion {
+        FullVersion {
             generation: self.generation,
             version: self.version,
         }
@@ -366,8 +358,8 @@ impl SlotTable {
 
     /// Whether a slot with this [epoch](SlotRange::epoch) got its owner before the last
     /// `CLUSTER RECOVER`.
-    pub fn predates_recovery(&self, epoch: u64) -> bool {
-        self.version.saturating_sub(epoch) >= VERSIONS_PER_GENERATION
+    pub fn predates_recovery(&self, epoch: TableVersion) -> bool {
+        self.version.0.saturating_sub(epoch.0) >= VERSIONS_PER_GENERATION
     }
 
     /// Finds a present or absent member by id in O(log n).
@@ -509,10 +501,8 @@ impl SlotTable {
             return Err(ChangeError::Stale);
         }
 
-        let version = self
-            .version
-            .max(table.version)
-            .saturating_add(VERSIONS_PER_GENERATION);
+        let latest = self.version.max(table.version);
+        let version = TableVersion(latest.0.saturating_add(VERSIONS_PER_GENERATION));
         *self = table.clone();
         self.generation = generation;
         self.version = version;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{ChangeError, Member, Sickness, SlotTable};
+use super::{ChangeError, Member, Sickness, SlotTable, TableVersion};
 use crate::id::{NodeId, NodeProcess};
 use crate::slot_set::SlotSet;
 
@@ -49,7 +49,7 @@ pub struct BrokenPath<'a> {
     pub from: &'a Member,
     pub to: &'a Member,
     /// Tells this failure of the path from earlier ones.
-    pub version: u64,
+    pub version: TableVersion,
 }
 
 impl SlotTable {
@@ -115,7 +115,10 @@ impl SlotTable {
         let mut broken_since = BTreeMap::new();
         for path in diagnosis.broken.iter().take(BROKEN_PATHS_MAX) {
             let known = self.broken_path(*path);
-            broken_since.insert(*path, known.map_or(self.version + 1, |known| known.version));
+            broken_since.insert(
+                *path,
+                known.map_or(self.version.next(), |known| known.version),
+            );
         }
         self.broken_since = broken_since;
 
@@ -123,7 +126,7 @@ impl SlotTable {
             for member in &mut self.members {
                 member.sickness = diagnosis.sick.get(&member.process()).copied();
             }
-            self.sickness_version = self.version + 1;
+            self.sickness_version = self.version.next();
             self.note_changed_members();
         }
         Ok(())

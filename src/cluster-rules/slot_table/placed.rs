@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ChangeError, Member, SlotRange, SlotTable};
+use super::{ChangeError, Member, SlotRange, SlotTable, TableVersion};
 use crate::id::NodeId;
 use crate::slot_placement::NO_OWNER;
 use crate::slot_set::SlotSet;
@@ -17,7 +17,7 @@ pub struct Placement {
     /// New owners of slots that no node serves.
     pub owners: Vec<Assignment>,
     /// Version of the table on which it is based.
-    pub known: u64,
+    pub known: TableVersion,
     /// Time at which the leader proposes it.
     #[serde(rename = "now_ms")]
     pub now: UnixTime,
@@ -139,7 +139,7 @@ impl SlotTable {
                 if self.is_served(slot.owner) || loses_keys {
                     return Err(ChangeError::InvalidPlacement);
                 }
-                *slot = slot.assigned_to(assignment.member, self.version + 1);
+                *slot = slot.assigned_to(assignment.member, self.version.next());
             }
         }
         self.set_slots(&slots);

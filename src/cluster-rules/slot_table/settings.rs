@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ChangeError, SlotTable};
+use super::{ChangeError, SlotTable, TableVersion};
 
 /// Names and values of all kinds. A new node receives them with its first table, in one message.
 /// The commands divide this room among the kinds.
@@ -19,7 +19,7 @@ pub const SETTINGS_MAX_BYTES: usize = 640 * 1024;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgreedSettings {
     /// Version of the table that has changed them last.
-    pub version: u64,
+    pub version: TableVersion,
     /// Values by name. All versions of the table share them.
     pub entries: BTreeMap<String, Arc<[u8]>>,
 }
@@ -41,14 +41,14 @@ pub struct SettingChanges {
     /// `None` removes the entry. Without entries, the change only checks the version.
     pub entries: Vec<(String, Option<Arc<[u8]>>)>,
     /// Version of the settings from which these values were derived.
-    pub known: u64,
+    pub known: TableVersion,
 }
 
 impl SlotTable {
     /// The settings of a kind; empty and of version 0 if they were never changed.
     pub fn settings_of(&self, kind: &str) -> &AgreedSettings {
         static NONE: AgreedSettings = AgreedSettings {
-            version: 0,
+            version: TableVersion::NONE,
             entries: BTreeMap::new(),
         };
         self.settings.get(kind).map_or(&NONE, Arc::as_ref)
@@ -89,7 +89,7 @@ impl SlotTable {
             return Err(ChangeError::SettingsTooLarge);
         }
         let changed = AgreedSettings {
-            version: self.version + 1,
+            version: self.version.next(),
             ..changed
         };
         self.settings
@@ -101,10 +101,10 @@ impl SlotTable {
 #[cfg(test)]
 mod tests {
     use super::{ChangeError, SETTINGS_MAX_BYTES, SettingChanges};
-    use crate::slot_table::TableChange;
     use crate::slot_table::examples::table_of;
+    use crate::slot_table::{TableChange, TableVersion};
 
-    fn set(kind: &str, text: Option<&str>, known: u64) -> TableChange {
+    fn set(kind: &str, text: Option<&str>, known: TableVersion) -> TableChange {
         let entries = vec![("ann".to_owned(), text.map(|text| text.as_bytes().into()))];
         TableChange::SetSettings(SettingChanges {
             kind: kind.to_owned(),
@@ -117,14 +117,14 @@ mod tests {
     fn a_change_needs_the_latest_version_and_room() {
         let mut table = table_of(1);
         let version = table
-            .apply(&set("users", Some("on"), 0))
+            .apply(&set("users", Some("on"), TableVersion::NONE))
             .expect("the first change");
         assert_eq!(
-            table.apply(&set("users", Some("on"), 0)),
+            table.apply(&set("users", Some("on"), TableVersion::NONE)),
             Err(ChangeError::NoChange)
         );
         assert_eq!(
-            table.apply(&set("users", Some("off"), 0)),
+            table.apply(&set("users", Some("off"), TableVersion::NONE)),
             Err(ChangeError::Outdated)
         );
         let large = "x".repeat(SETTINGS_MAX_BYTES);
@@ -133,7 +133,7 @@ mod tests {
             Err(ChangeError::SettingsTooLarge)
         );
         assert_eq!(
-            table.apply(&set("users", Some(&large), 0)),
+            table.apply(&set("users", Some(&large), TableVersion::NONE)),
             Err(ChangeError::Outdated)
         );
         let users = table.settings_of("users");
@@ -147,20 +147,22 @@ mod tests {
     fn kinds_have_their_own_versions_and_share_the_room() {
         let mut table = table_of(1);
         let half = "x".repeat(SETTINGS_MAX_BYTES / 2);
-        let users = table.apply(&set("users", Some(&half), 0)).expect("room");
+        let users = table
+            .apply(&set("users", Some(&half), TableVersion::NONE))
+            .expect("room");
         assert_eq!(
-            table.apply(&set("later", Some(&half), 0)),
+            table.apply(&set("later", Some(&half), TableVersion::NONE)),
             Err(ChangeError::SettingsTooLarge)
         );
         let later = table
-            .apply(&set("later", Some("on"), 0))
+            .apply(&set("later", Some("on"), TableVersion::NONE))
             .expect("a kind that was never changed");
         table
             .apply(&set("users", None, users))
             .expect("no later change of this kind");
         assert!(table.settings_of("users").entries.is_empty());
         assert_eq!(
-            table.apply(&set("users", Some("on"), 0)),
+            table.apply(&set("users", Some("on"), TableVersion::NONE)),
             Err(ChangeError::Outdated)
         );
         table

@@ -5,7 +5,7 @@
 //! before it acknowledges a write. After the return it compares the copy in place, and then
 //! proposes it once more. So nodes may stop and start in any order without losing a copy.
 
-use super::{Member, SlotRange, SlotTable};
+use super::{Member, SlotRange, SlotTable, TableVersion};
 use crate::slot_set::SlotSet;
 
 /// The effect of an absence or a return on the in-sync members.
@@ -29,7 +29,8 @@ impl SlotTable {
     pub(crate) fn awaits_comparison(&self, range: &SlotRange, replica: &Member) -> bool {
         let has_returned = |member: &Member| member.joined_at == range.decided_at;
         let owner = self.member_at(range.owner);
-        range.decided_at != 0 && (has_returned(replica) || owner.is_some_and(has_returned))
+        range.decided_at != TableVersion::NONE
+            && (has_returned(replica) || owner.is_some_and(has_returned))
     }
 }
 

@@ -10,8 +10,8 @@ use super::examples::{
     new_state, range, replicated, resumed, settle, step, table_of,
 };
 use super::{
-    Assignment, ChangeError, ClientAddress, ClientNetwork, ClusterId, Member, MembershipState,
-    Placement, SlotTable, TableChange, TableVersion, VERSIONS_PER_GENERATION,
+    Assignment, ChangeError, ClientAddress, ClientNetwork, ClusterId, FullVersion, Member,
+    MembershipState, Placement, SlotTable, TableChange, TableVersion, VERSIONS_PER_GENERATION,
 };
 use crate::generation::Generation;
 use crate::rebalance;
@@ -126,7 +126,7 @@ fn a_restarted_member_owns_its_slots_empty() {
     let slot = table.merged_ranges(member(1).id)[0].0;
     assert_ne!(
         table.range_containing(slot).expect("a range").continues,
-        0,
+        TableVersion::NONE,
         "a migration brought it"
     );
     let mut restarted = member(1);
@@ -135,7 +135,7 @@ fn a_restarted_member_owns_its_slots_empty() {
     let range = range(&table, slot);
     assert_eq!(
         (range.owner, range.epoch, range.continues),
-        (1, table.version, 0)
+        (1, table.version, TableVersion::NONE)
     );
     assert_eq!(
         table.apply(&TableChange::Join(restarted)),
@@ -197,7 +197,7 @@ fn a_hand_over_is_committed_once_and_only_between_live_processes() {
         incarnation: 1,
         to,
         slots: vec![(slot, slot)],
-        known: u64::MAX,
+        known: TableVersion::MAX,
     };
     assert_eq!(
         table.apply(&hand_over(start)),
@@ -231,7 +231,7 @@ fn a_hand_over_is_committed_once_and_only_between_live_processes() {
             id,
             incarnation: 1,
             changes,
-            known: u64::MAX,
+            known: TableVersion::MAX,
         },
     );
     let restarted = TableChange::Join(Member {
@@ -354,13 +354,13 @@ fn the_replicas_of_the_survivor_take_over_after_a_recovery() {
 fn a_recovery_outranks_every_version() {
     let mut table = table_of(2);
     let survivors = table_of(1);
-    let version = table.version + VERSIONS_PER_GENERATION;
+    let version = TableVersion(table.version.0 + VERSIONS_PER_GENERATION);
     let recovery = TableChange::Recover {
         generation: Generation(1),
         table: Box::new(survivors),
     };
     assert_eq!(table.apply(&recovery), Ok(version));
-    let recovered = TableVersion {
+    let recovered = FullVersion {
         generation: Generation(1),
         version,
     };
@@ -420,7 +420,7 @@ fn any_event() -> impl Strategy<Value = Event> {
 
 fn any_change() -> impl Strategy<Value = TableChange> {
     let ids = (0..6u8, 0..6u8);
-    let known = 0..200u64;
+    let known = (0..200u64).prop_map(TableVersion);
     let slots =
         (0..SLOT_COUNT as u16, 0..64u16).prop_map(|(start, length)| (start, start + length));
     let assignments = (slots.clone(), 0..7u16).prop_map(|((start, end), member)| Assignment {
@@ -496,7 +496,7 @@ fn check_empty_slots(before: &SlotTable, table: &SlotTable) {
     for range in table
         .ranges
         .iter()
-        .filter(|range| range.epoch > before.version && range.continues == 0)
+        .filter(|range| range.epoch > before.version && range.continues == TableVersion::NONE)
     {
         for slot in range.start..=range.end {
             let mut holders = before.owner(slot).into_iter().chain(before.in_sync(slot));
@@ -539,7 +539,7 @@ property! {
             };
             let result = table.apply(&change);
             match result {
-                Ok(version) => assert_eq!(version, before.version + 1),
+                Ok(version) => assert_eq!(version, before.version.next()),
                 Err(_) => assert_eq!(table, before, "a refused change changes nothing"),
             }
             table.validate().unwrap_or_else(|error| panic!("{error} after {change:?}"));

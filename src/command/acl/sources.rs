@@ -10,7 +10,7 @@ use tracing::{error, warn};
 use crate::acl::check;
 use crate::acl::rules::{self, AclError};
 use crate::agreed::USERS;
-use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
+use larder_cluster_rules::slot_table::{FullVersion, SlotTable};
 use larder_config::Config;
 use larder_config::choices::InitialChannels;
 use larder_config::file;
@@ -27,7 +27,7 @@ const LOCAL_PASSWORDS: &str = "local-passwords ";
 #[derive(Serialize, Deserialize)]
 pub struct AgreedUsers {
     /// See [`UserSources::agreed_version`].
-    pub version: TableVersion,
+    pub version: FullVersion,
     rules: UserRules,
 }
 
@@ -44,8 +44,8 @@ impl AgreedUsers {
 
     /// The version of a table's users. It has the generation, because a recovery may use a version
     /// again.
-    pub fn version_in(table: &SlotTable) -> TableVersion {
-        TableVersion {
+    pub fn version_in(table: &SlotTable) -> FullVersion {
+        FullVersion {
             generation: table.generation,
             version: table.settings_of(USERS).version,
         }

@@ -15,7 +15,7 @@ use larder_base::file::{self, FILE_MODE};
 use larder_cache_policy::prefix_rules::definition::{
     self, RuleDefinitions, RuleOptions, RuleScope,
 };
-use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
+use larder_cluster_rules::slot_table::{FullVersion, SlotTable};
 use larder_config::Config;
 use larder_hub::Hub;
 use larder_hub::cache::rules::CommandRules;
@@ -69,7 +69,7 @@ pub fn save(path: &Path, rules: &RuleDefinitions) -> io::Result<()> {
     )
 }
 
-fn replace(hub: &Hub, rules: RuleDefinitions, agreed_version: Option<TableVersion>) {
+fn replace(hub: &Hub, rules: RuleDefinitions, agreed_version: Option<FullVersion>) {
     let Ok(()) = hub.rules.change(|present| {
         *present = CommandRules {
             rules,
@@ -135,7 +135,7 @@ fn edit(
 /// rule that this release does not understand costs only itself.
 pub fn install_agreed(hub: &Hub, table: &SlotTable) {
     let agreed = table.settings_of(RULES);
-    let agreed_version = Some(TableVersion {
+    let agreed_version = Some(FullVersion {
         generation: table.generation,
         version: agreed.version,
     });

@@ -14,7 +14,7 @@ use larder_cluster_rules::id::NodeId;
 use larder_cluster_rules::removal_forecast::{SlotCounts, Step};
 use larder_cluster_rules::routing::RoutingView;
 use larder_cluster_rules::slot_set::SlotSet;
-use larder_cluster_rules::slot_table::{Member, SlotTable};
+use larder_cluster_rules::slot_table::{Member, SlotTable, TableVersion};
 use larder_hub::cluster::NodeStatus;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -57,7 +57,7 @@ fn write_redis_fields(cx: &Cx<'_>, view: &RoutingView, lines: &mut FieldLines) {
     let pending: u32 = unreachable.iter().map(slots_of).sum();
     let my_epoch = table
         .index_of(id_of(cx.hub, view))
-        .map_or(0, |place| epoch_of(table, place));
+        .map_or(TableVersion::NONE, |place| epoch_of(table, place));
 
     let counters = &cx.hub.cluster.counters;
     let serves = is_leased(cx) && is_fully_assigned(table);

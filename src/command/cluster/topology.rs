@@ -23,7 +23,7 @@ use crate::reply_parts::{write_integer, write_text};
 use larder_cluster_rules::id::NodeId;
 use larder_cluster_rules::routing::{CACHED_REPLY_KINDS, RoutingView};
 use larder_cluster_rules::slot_placement::NO_OWNER;
-use larder_cluster_rules::slot_table::{ClientNetwork, Member, SlotTable};
+use larder_cluster_rules::slot_table::{ClientNetwork, Member, SlotTable, TableVersion};
 use larder_hub::Hub;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -142,14 +142,14 @@ pub(super) fn unreachable_members(hub: &Hub, table: &SlotTable) -> Vec<NodeId> {
 }
 
 /// Returns a member's epoch: the table version that last gave it a slot, or 0 without slots.
-pub(super) fn epoch_of(table: &SlotTable, place: usize) -> u64 {
+pub(super) fn epoch_of(table: &SlotTable, place: usize) -> TableVersion {
     table
         .hash_ranges()
         .iter()
         .filter(|run| run.owner as usize == place)
         .map(|run| run.epoch)
         .max()
-        .unwrap_or(0)
+        .unwrap_or(TableVersion::NONE)
 }
 
 /// Returns whether every hash slot has an owner.
@@ -356,7 +356,7 @@ fn node_line(
         .map_or(String::new(), |name| format!(",{name}"));
     let epoch = table
         .index_of(*id)
-        .map_or(0, |place| epoch_of(table, place));
+        .map_or(TableVersion::NONE, |place| epoch_of(table, place));
     format!(
         "{id} {host}:{port}@{}{hostname} {myself}{role} 0 0 {epoch} {link}",
         peer.port()

@@ -17,6 +17,7 @@
 use crate::core::context::Cx;
 use larder_base::slot::ALL_SLOTS_COUNT;
 use larder_cluster_rules::slot_set::SlotSet;
+use larder_cluster_rules::slot_table::TableVersion;
 
 /// The slots on which a command works for a gateway.
 #[derive(Debug)]
@@ -24,7 +25,7 @@ pub struct Cover {
     /// The wanted slots that this node served at the start.
     pub slots: SlotSet,
     /// Version of the slot table at the start.
-    pub table_version: u64,
+    pub table_version: TableVersion,
 }
 
 impl Cover {

@@ -25,6 +25,7 @@ use larder_base::glob;
 use larder_base::num::parse_i64;
 use larder_base::wait::RetryReason;
 use larder_cluster_rules::slot_set::SlotSet;
+use larder_cluster_rules::slot_table::TableVersion;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
@@ -50,7 +51,9 @@ pub(super) fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         Some(Progress::Listing(listing)) => listing,
         _ => Box::new(KeyListing {
             client: Arc::clone(&cx.session.client),
-            table_version: cover.as_ref().map_or(0, |cover| cover.table_version),
+            table_version: cover
+                .as_ref()
+                .map_or(TableVersion::NONE, |cover| cover.table_version),
             slots: cover.map(|cover| cover.slots),
             shards: cx.data.shard_map().database_shards(),
             next: BucketCursor::default(),

@@ -39,6 +39,7 @@ use larder_base::glob;
 use larder_base::limits::{SHARDS_MAX, YIELD_AFTER_NS};
 use larder_base::slot::{SLOT_COUNT, Slot};
 use larder_cluster_rules::routing::RoutingView;
+use larder_cluster_rules::slot_table::TableVersion;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
@@ -180,7 +181,7 @@ pub fn slot_of_cursor(cursor: u64) -> Slot {
 
 /// The table version since which the present process of its owner has a slot; `None` outside a
 /// cluster.
-fn epoch_of(view: &RoutingView, slot: u32) -> Option<u64> {
+fn epoch_of(view: &RoutingView, slot: u32) -> Option<TableVersion> {
     let range = view.table.range_containing(slot as u16)?;
     Some(
         range
@@ -361,7 +362,7 @@ fn scan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             &view,
             database_slot.map_or(slot, |slot| slot.number().into()),
         )
-        .unwrap_or(own_epoch)
+        .map_or(own_epoch, |epoch| epoch.0)
     };
     let from = KeyspaceCursor::decode(cursor, epoch(slot_of_cursor(cursor).number().into()));
     let owned_end = is_from_gateway.then(|| owned_until(&view, from.slot));

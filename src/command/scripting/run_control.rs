@@ -42,6 +42,7 @@ use larder_base::clock::{MonoTime, RunTime};
 use larder_base::slot::Slot;
 use larder_base::wait::Wait;
 use larder_cluster_rules::routing::SlotRouter;
+use larder_cluster_rules::slot_table::TableVersion;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
 use larder_hub::scripting::running::{RunningScript, ScriptKind};
 use larder_hub::scripting::script_lock::ScriptLockGuard;
@@ -94,7 +95,7 @@ pub(crate) struct ScriptRun<'a> {
     is_in_transaction: bool,
     /// Number of the routing view, and version of its slot table, when the script first released
     /// its locks.
-    released_at: Option<(u64, u64)>,
+    released_at: Option<(u64, TableVersion)>,
     /// Since when the script counts as a long one. On this clock, a stall of the node does not
     /// bring it closer to `busy-reply-threshold`.
     long_since: Option<RunTime>,

@@ -7,13 +7,14 @@
 use crate::context::GatewayContext;
 use crate::pending::RequestPart;
 use larder_base::slot::SLOT_COUNT;
+use larder_cluster_rules::slot_table::TableVersion;
 use larder_command::core::gateway_session::ForwardedWrites;
 use larder_command::core::session::Session;
 
 /// Records the slots of a write that was sent by this version of the slot table, so that WAIT can
 /// detect their failover.
 #[inline]
-pub(super) fn record_part(session: &mut Session, part: &RequestPart, table_version: u64) {
+pub(super) fn record_part(session: &mut Session, part: &RequestPart, table_version: TableVersion) {
     let Some(gateway) = session.gateway_mut() else {
         return;
     };

@@ -14,7 +14,7 @@ use larder_cache_policy::prefix_rules::counts::RuleCounts;
 use larder_cache_policy::prefix_rules::definition::{RuleDefinitions, RuleScope};
 use larder_cache_policy::prefix_rules::lookup::{Rule, RuleSet};
 use larder_cache_policy::prefix_rules::stats::RuleStats;
-use larder_cluster_rules::slot_table::TableVersion;
+use larder_cluster_rules::slot_table::FullVersion;
 use larder_store::keyspace::Keyspace;
 
 /// The rules that PREFIX SET has defined.
@@ -22,7 +22,7 @@ use larder_store::keyspace::Keyspace;
 pub struct CommandRules {
     pub rules: RuleDefinitions,
     /// The version of the cluster's rules, if these come from a slot table.
-    pub agreed_version: Option<TableVersion>,
+    pub agreed_version: Option<FullVersion>,
 }
 
 /// The use of a rule at one moment.

@@ -45,7 +45,7 @@ use larder_cluster_rules::removal_forecast::{Awaited, CopyProgress, NodeMemory, 
 use larder_cluster_rules::routing::{RoutingView, SlotRouter};
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_cluster_rules::slot_table::settings::SettingChanges;
-use larder_cluster_rules::slot_table::{ChangeError, MembershipState};
+use larder_cluster_rules::slot_table::{ChangeError, MembershipState, TableVersion};
 use larder_store::keyspace::Keyspace;
 
 /// Queued administrative requests to the cluster.
@@ -96,7 +96,7 @@ pub struct PeerStatus {
     pub alive: bool,
     pub last_heard: UnixTime,
     /// The slot table version that it announces.
-    pub table_version: u64,
+    pub table_version: TableVersion,
 }
 
 /// A connection to or from another node.

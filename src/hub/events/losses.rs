@@ -13,7 +13,7 @@ use crate::events::key_estimates::KeyRun;
 use larder_base::clock::{UnixTime, millis};
 use larder_base::text::{counted, duration};
 use larder_cluster_rules::slot_set::SlotSet;
-use larder_cluster_rules::slot_table::SlotTable;
+use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
 
 /// Time for which a loss of keys is shown to operators.
 const LOSS_SHOWN: Duration = Duration::from_secs(24 * 3600);
@@ -33,7 +33,7 @@ pub struct LossRecord {
 pub struct LossWatch {
     /// The earliest epoch of a hash slot in any table. The first placement starts all slots empty,
     /// too, and loses none.
-    first_epoch: Option<u64>,
+    first_epoch: Option<TableVersion>,
 }
 
 impl LossWatch {
@@ -43,19 +43,19 @@ impl LossWatch {
         &mut self,
         before: &SlotTable,
         after: &SlotTable,
-        since: u64,
-    ) -> BTreeMap<u64, SlotSet> {
+        since: TableVersion,
+    ) -> BTreeMap<TableVersion, SlotSet> {
         let epochs = after
             .hash_ranges()
             .iter()
             .map(|range| range.epoch)
-            .filter(|epoch| *epoch != 0);
+            .filter(|epoch| *epoch != TableVersion::NONE);
         self.first_epoch = epochs.chain(self.first_epoch).min();
-        let mut losses: BTreeMap<u64, SlotSet> = BTreeMap::new();
+        let mut losses: BTreeMap<TableVersion, SlotSet> = BTreeMap::new();
         for range in after
             .ranges
             .iter()
-            .filter(|range| range.epoch > since && range.continues == 0)
+            .filter(|range| range.epoch > since && range.continues == TableVersion::NONE)
         {
             let was_used = match range.is_database() {
                 true => before.range_containing(range.start).is_some(),
@@ -95,14 +95,18 @@ pub fn describe_recent(events: &[Event], now: UnixTime) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::LossWatch;
-    use larder_cluster_rules::slot_table::SlotTable;
     use larder_cluster_rules::slot_table::examples::{fail, lose, member, new_cluster, replicated};
+    use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
 
     #[test]
     fn only_used_slots_without_a_copy_are_lost() {
         let first = new_cluster(2, 0);
         let mut watch = LossWatch::default();
-        assert!(watch.losses(&SlotTable::default(), &first, 0).is_empty());
+        assert!(
+            watch
+                .losses(&SlotTable::default(), &first, TableVersion::NONE)
+                .is_empty()
+        );
         let mut second = first.clone();
         lose(&mut second, 1);
         let lost = first.owned_slots(member(1).id);

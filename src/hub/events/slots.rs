@@ -8,13 +8,13 @@ use larder_base::clock::{UnixTime, millis};
 use larder_base::text::duration;
 use larder_cluster_rules::id::NodeId;
 use larder_cluster_rules::slot_set::SlotSet;
-use larder_cluster_rules::slot_table::SlotTable;
+use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
 
 /// A rebalance in progress.
 struct Rebalance {
     /// The latest epoch before the rebalance. It identifies the rebalance, also for a node that has
     /// missed some tables.
-    id: u64,
+    id: TableVersion,
     began_at: UnixTime,
     /// The slots that were about to move at any time.
     planned: SlotSet,
@@ -26,7 +26,7 @@ impl Rebalance {
     /// The event of the end, at a table without migrations. A slot has moved only if another member
     /// has it now, with its keys.
     fn end(&self, table: &SlotTable, keys: &KeyEstimates, now: UnixTime) -> Event {
-        let with_keys = table.slots_where(|range| range.continues != 0);
+        let with_keys = table.slots_where(|range| range.continues != TableVersion::NONE);
         let mut moved = self.planned.intersection(&with_keys);
         for (id, slots) in &self.origins {
             moved = moved.without(&slots.intersection(&table.owned_slots(*id)));

@@ -16,7 +16,7 @@ use larder_cache_policy::memory_budget::{Holding, LEAST_GRANT_DIVISOR, Situation
 use larder_cluster_rules::id::NodeId;
 use larder_cluster_rules::routing::RoutingView;
 use larder_cluster_rules::slot_set::SlotSet;
-use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
+use larder_cluster_rules::slot_table::{FullVersion, SlotTable};
 use larder_store::keyspace::BACKGROUND_LOCK_WAIT;
 
 /// The result of the last division. Sizes are in bytes.
@@ -39,7 +39,7 @@ pub struct Grants {
 #[derive(Debug)]
 pub(crate) struct PlannedCopies {
     /// The slot table from which the plan follows.
-    table: TableVersion,
+    table: FullVersion,
     slots: SlotSet,
 }
 

@@ -19,7 +19,7 @@ use crate::overview::on_demand::OnDemand;
 use crate::overview::report::Report;
 use larder_base::clock::MonoTime;
 use larder_cluster_rules::health::Health;
-use larder_cluster_rules::slot_table::TableVersion;
+use larder_cluster_rules::slot_table::FullVersion;
 
 /// A node that has not answered after this time is shown as unreachable.
 pub const REPORT_TIMEOUT: Duration = Duration::from_millis(800);
@@ -55,7 +55,7 @@ pub struct TimedReport {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterState {
     pub health: Health,
-    pub table: TableVersion,
+    pub table: FullVersion,
 }
 
 /// An overview in JSON.

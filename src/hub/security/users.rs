@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::clients::{Client, Clients, flag};
 use crate::security::user::{Credential, DEFAULT_USER, User};
 use larder_base::lock::{Mutex, RwLock};
-use larder_cluster_rules::slot_table::TableVersion;
+use larder_cluster_rules::slot_table::FullVersion;
 
 /// Users by name.
 pub type UserMap = BTreeMap<String, Arc<User>>;
@@ -31,7 +31,7 @@ pub struct UserSources {
     /// From the slot table. `None` hides a local user.
     pub agreed: BTreeMap<String, Option<Arc<User>>>,
     /// The generation of that table, and the version at which its users have last changed.
-    pub agreed_version: TableVersion,
+    pub agreed_version: FullVersion,
     /// The agreed user `default` has the passwords of the local one, because no command has set
     /// any. So `requirepass` still changes them.
     pub keeps_local_passwords: bool,

@@ -432,7 +432,7 @@ catalog! {
             |now| now.status.term;
         Gauge "larder_cluster_table_version" []
             "Version of this node's slot table."
-            |now| now.view.table.version;
+            |now| now.view.table.version.0;
         Gauge "larder_cluster_recoveries" []
             "Number of recoveries from quorum loss by an operator."
             |now| u64::from(now.view.table.recoveries());

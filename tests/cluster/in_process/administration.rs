@@ -2,7 +2,7 @@
 
 use larder::base::clock::UnixTime;
 use larder::cluster_rules::routing::RoutingView;
-use larder::cluster_rules::slot_table::{SlotTable, TableChange};
+use larder::cluster_rules::slot_table::{SlotTable, TableChange, TableVersion};
 use larder::command::acl::rules;
 use larder::command::acl::sources::NO_CALLER;
 use larder::config::Config;
@@ -399,7 +399,7 @@ fn metrics_include_the_view_of_other_members() {
         id: id(7),
         alive: true,
         last_heard: UnixTime::ZERO,
-        table_version: 0,
+        table_version: TableVersion::NONE,
     };
     nodes[1].set_node_status(&table, |node_status| node_status.peers.push(stranger));
     let mut client: Client = nodes[1].connect(false);

@@ -3,7 +3,7 @@
 use larder::base::clock::UnixTime;
 use larder::base::slot::slot_of;
 use larder::cluster_rules::routing::RoutingView;
-use larder::cluster_rules::slot_table::SlotTable;
+use larder::cluster_rules::slot_table::{SlotTable, TableVersion};
 use larder::hub::cluster::{AdminRequest, NodeState, PeerConnectionStatus, PeerStatus};
 use std::sync::Arc;
 
@@ -214,7 +214,7 @@ fn unreachable_nodes_are_marked_and_their_slots_counted() {
             id: id(1),
             alive: false,
             last_heard: UnixTime::ZERO,
-            table_version: 0,
+            table_version: TableVersion::NONE,
         }];
     });
     let lines = text(&mut client, "CLUSTER NODES");

@@ -19,6 +19,7 @@ use larder::cluster_node::transport::peer_error::PeerError;
 use larder::cluster_node::transport::pool::{ConnectionPool, Identity, RequestHandler};
 use larder::cluster_node::transport::threads::NodeThreads;
 use larder::cluster_rules::id::{ClusterId, NodeId};
+use larder::cluster_rules::slot_table::TableVersion;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -171,13 +172,13 @@ fn nodes_discover_each_other_through_one_seed_and_detect_a_failure() {
     run(async {
         let [a, b, c] = three().await;
         b.gossip.update_metadata(|member| {
-            member.table_version = 9;
+            member.table_version = TableVersion(9);
             member.cannot_vote = true;
         });
         eventually("what b says is heard", || {
             let view = c.view();
             let member = &view.peers[&b.id].metadata;
-            member.table_version == 9 && member.cannot_vote
+            member.table_version == TableVersion(9) && member.cannot_vote
         })
         .await;
         b.gossip

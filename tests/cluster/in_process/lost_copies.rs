@@ -6,7 +6,7 @@ use std::sync::Arc;
 use larder::base::slot::Slot;
 use larder::cluster_node::slots::ownership::SlotOwnership;
 use larder::cluster_rules::id::{ClusterId, NodeProcess};
-use larder::cluster_rules::slot_table::TableChange;
+use larder::cluster_rules::slot_table::{TableChange, TableVersion};
 
 use crate::in_process::nodes;
 use crate::in_process::replicas::{Pair, eventually, run};
@@ -29,7 +29,7 @@ fn an_owner_without_its_copy_gives_the_slots_back() {
             incarnation,
             to: replica.id(),
             slots: slots.to_ranges(),
-            known: u64::MAX,
+            known: TableVersion::MAX,
         };
         let version = primary
             .tables()
@@ -72,7 +72,7 @@ fn a_slot_starts_empty_after_each_in_sync_member_has_given_it_back() {
                 incarnation: 1,
                 to,
                 slots,
-                known: u64::MAX,
+                known: TableVersion::MAX,
             },
         );
         ownership.install(Arc::new(table.clone()));

@@ -32,7 +32,7 @@ use larder::cluster_node::transport::threads::NodeThreads;
 use larder::cluster_rules::id::{ClusterId, NodeProcess};
 use larder::cluster_rules::slot_set::SlotSet;
 use larder::cluster_rules::slot_table::{
-    ClientAddress, Member, SlotTable, TableChange, TableVersion,
+    ClientAddress, FullVersion, Member, SlotTable, TableChange, TableVersion,
 };
 use larder::config::Config;
 use larder::config::store::ConfigStore;
@@ -390,8 +390,8 @@ fn a_replica_drops_no_copies_before_it_has_the_slot_table() {
         pair.wait_until_equal().await;
         let [primary, replica] = &pair.nodes;
         let table = primary.ownership().table().full_version();
-        let table = TableVersion {
-            version: table.version + 100,
+        let table = FullVersion {
+            version: TableVersion(table.version.0 + 100),
             ..table
         };
         let none = Vec::new();
@@ -690,7 +690,7 @@ fn a_former_owner_that_missed_its_hand_over_takes_over_with_the_keys() {
         incarnation: 1,
         to,
         slots: vec![(slot, slot)],
-        known: u64::MAX,
+        known: TableVersion::MAX,
     };
     copied.change(&hand_over(first, second));
     copied

@@ -21,7 +21,7 @@ use larder_cluster_rules::id::{ClusterId, NodeId, NodeProcess};
 use larder_cluster_rules::rebalance;
 use larder_cluster_rules::slot_table::in_sync::ReplicaChange;
 use larder_cluster_rules::slot_table::{
-    Member, MembershipState, NewAbsence, SlotRange, SlotTable, TableChange,
+    Member, MembershipState, NewAbsence, SlotRange, SlotTable, TableChange, TableVersion,
 };
 use stateright::{Model, Property};
 
@@ -67,23 +67,24 @@ impl Table {
     /// Replaces the members' versions by their ranks and resets those of the slots, so that
     /// histories with the same outcome lead to one state.
     fn new(mut table: SlotTable) -> Self {
-        let mut versions: Vec<&mut u64> = Vec::new();
+        let mut versions: Vec<&mut TableVersion> = Vec::new();
         for member in &mut table.members {
             versions.push(&mut member.joined_at);
             versions.extend(member.absence.as_mut().map(|absence| &mut absence.version));
         }
-        let distinct: BTreeSet<u64> = versions.iter().map(|version| **version).collect();
+        let distinct: BTreeSet<TableVersion> = versions.iter().map(|version| **version).collect();
         for version in versions {
-            *version = distinct.range(..=*version).count() as u64;
+            *version = TableVersion(distinct.range(..=*version).count() as u64);
         }
-        table.version = distinct.len() as u64;
+        table.version = TableVersion(distinct.len() as u64);
         // No proposal is late here, so the versions that refuse late ones make no difference.
         table.size = Default::default();
-        table.unplaced_since = table.unplaced_since.and(Some(0));
+        table.unplaced_since = table.unplaced_since.and(Some(TableVersion::NONE));
         for range in &mut table.ranges {
-            range.decided_at = 0;
-            range.epoch = 1;
-            range.continues = u64::from(range.start == SLOT && range.continues != 0);
+            range.decided_at = TableVersion::NONE;
+            range.epoch = TableVersion::FIRST;
+            let is_continued = range.start == SLOT && range.continues != TableVersion::NONE;
+            range.continues = TableVersion(u64::from(is_continued));
         }
         let digest = table.digest();
         Self(Arc::new(table), digest)
@@ -228,7 +229,7 @@ impl State {
                 keys.epoch = Epoch::Earlier;
             }
         }
-        if self.range().continues == 0 {
+        if self.range().continues == TableVersion::NONE {
             self.has_lost_early |= self.nodes.iter().any(|node| node.is_holder);
             self.list.clear();
         }
@@ -312,8 +313,8 @@ impl Absences {
         if *phase != Phase::Running {
             return;
         }
-        let is_valid =
-            keys.epoch == Epoch::Current || keys.epoch == Epoch::Earlier && range.continues != 0;
+        let is_valid = keys.epoch == Epoch::Current
+            || keys.epoch == Epoch::Earlier && range.continues != TableVersion::NONE;
         if is_owner && !is_valid && self.has(Rule::PurgeBeforeServing) {
             keys.list.clear();
         }
@@ -612,7 +613,7 @@ impl Model for Absences {
                 |model, state| {
                     model.server(state) == Some(0)
                         && state.list == [ELEMENTS]
-                        && state.range().continues != 0
+                        && state.range().continues != TableVersion::NONE
                 },
             ),
         ]

@@ -12,7 +12,7 @@ use std::time::Duration;
 use larder::base::rng::Rng;
 use larder::cluster_rules::generation::Term;
 use larder::cluster_rules::id::NodeId;
-use larder::cluster_rules::slot_table::TableChange;
+use larder::cluster_rules::slot_table::{TableChange, TableVersion};
 use larder::raft::{Consensus, RaftStorage};
 use tokio::time::Instant;
 
@@ -30,14 +30,14 @@ struct Chaos {
     rng: Rng,
     storages: Vec<RaftStorage>,
     /// The digest of every version that a node has shown.
-    digests: BTreeMap<u64, u64>,
+    digests: BTreeMap<TableVersion, u64>,
     /// The leaders of each term.
     leaders: BTreeMap<Term, Vec<NodeId>>,
     /// Members whose join was acknowledged.
     joined: Vec<u8>,
     next: u8,
     /// The latest acknowledged version.
-    acknowledged: u64,
+    acknowledged: TableVersion,
 }
 
 impl Chaos {
@@ -60,7 +60,7 @@ impl Chaos {
             leaders: BTreeMap::new(),
             joined: Vec::new(),
             next: NODES,
-            acknowledged: 1,
+            acknowledged: TableVersion::FIRST,
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use larder::cluster_rules::id::ClusterId;
 use larder::cluster_rules::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
-use larder::cluster_rules::slot_table::{ChangeError, MembershipState, TableChange};
+use larder::cluster_rules::slot_table::{ChangeError, MembershipState, TableChange, TableVersion};
 use larder::raft::{ConfirmError, ProposeError, RaftStorage};
 use tokio::time::Instant;
 
@@ -26,7 +26,10 @@ fn a_single_node_commits_changes() {
         let node = net.node(0);
         assert_eq!(table(&node).cluster, ClusterId(7));
         assert_eq!(node.confirm().await, Ok(()));
-        assert_eq!(node.propose(TableChange::Join(member(1))).await, Ok(Ok(2)));
+        assert_eq!(
+            node.propose(TableChange::Join(member(1))).await,
+            Ok(Ok(TableVersion(2)))
+        );
         assert_eq!(
             table(&node).members.len(),
             2,
@@ -162,7 +165,7 @@ fn changes_are_applied_once_despite_lost_messages() {
             leader.confirm().await.expect("the node leads");
             assert_eq!(
                 table(&leader).version,
-                21,
+                TableVersion(21),
                 "each change created one version"
             );
             converge(&net.nodes(), &leader).await;
@@ -201,13 +204,16 @@ fn a_minority_commits_and_confirms_nothing() {
                 .filter(|id| !minority.contains(id))
                 .collect();
             let next = net.leader_among(&majority).await;
-            assert_eq!(next.propose(TableChange::Join(member(61))).await, Ok(Ok(2)));
+            assert_eq!(
+                next.propose(TableChange::Join(member(61))).await,
+                Ok(Ok(TableVersion(2)))
+            );
             assert!(old.confirm().await.is_err());
             until(TIMEOUT, "the old leader knows", || {
                 !old.status().borrow().is_leader
             })
             .await;
-            assert_eq!(table(&old).version, 1);
+            assert_eq!(table(&old).version, TableVersion(1));
             net.heal();
             converge(&net.nodes(), &next).await;
             let joined = table(&old);
@@ -311,7 +317,7 @@ fn a_voter_far_behind_gets_a_snapshot() {
         }
         net.heal();
         converge(&net.nodes(), &leader).await;
-        assert_eq!(table(&away).version, 201);
+        assert_eq!(table(&away).version, TableVersion(201));
     });
 }
 
@@ -378,7 +384,7 @@ fn a_voter_catches_up_on_changes_of_large_settings() {
             .find(|id| *id != leader.id())
             .expect("a follower");
         net.partition(&[late]);
-        let mut known = 0;
+        let mut known = TableVersion::NONE;
         for byte in 0..8 {
             let entries = vec![(
                 "a".to_owned(),

@@ -8,7 +8,7 @@ use larder::base::format::FormatLevels;
 use larder::base::rng::Rng;
 use larder::cluster_rules::id::NodeId;
 use larder::cluster_rules::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
-use larder::cluster_rules::slot_table::{ChangeError, Member, TableChange};
+use larder::cluster_rules::slot_table::{ChangeError, Member, TableChange, TableVersion};
 use larder::raft::limits::{RAFT_ENTRY_MAX_BYTES, RAFT_LOG_FULL_BYTES, RAFT_SNAPSHOT_BYTES};
 use larder::raft::{RaftStorage, STATE_FILE, WriteMode, node_identity};
 use tempfile::TempDir;
@@ -22,7 +22,7 @@ const SETTINGS_LOG_BYTES: usize = RAFT_SNAPSHOT_BYTES + RAFT_ENTRY_MAX_BYTES;
 const FOLLOWER_LOG_BYTES: usize = 2 * SETTINGS_LOG_BYTES;
 
 /// Replaces the only setting by `bytes` times `byte`.
-fn replace(bytes: usize, byte: u8, known: u64) -> TableChange {
+fn replace(bytes: usize, byte: u8, known: TableVersion) -> TableChange {
     let entries = vec![("a".to_owned(), Some(vec![byte; bytes].into()))];
     TableChange::SetSettings(SettingChanges {
         kind: "large".to_owned(),
@@ -168,7 +168,11 @@ fn concurrent_changes_of_settings_wait_for_room() {
         let mut proposals = JoinSet::new();
         for byte in 0..16 {
             let leader = leader.clone();
-            proposals.spawn(async move { leader.propose(replace(380_000, byte, 0)).await });
+            proposals.spawn(async move {
+                leader
+                    .propose(replace(380_000, byte, TableVersion::NONE))
+                    .await
+            });
         }
         let mut outcomes = Vec::new();
         while let Some(outcome) = proposals.join_next().await {
@@ -186,7 +190,9 @@ fn concurrent_changes_of_settings_wait_for_room() {
                 .count(),
             15
         );
-        let too_large = leader.propose(replace(RAFT_ENTRY_MAX_BYTES, 0, 0)).await;
+        let too_large = leader
+            .propose(replace(RAFT_ENTRY_MAX_BYTES, 0, TableVersion::NONE))
+            .await;
         assert_eq!(too_large, Ok(Err(ChangeError::SettingsTooLarge)));
     });
 }
@@ -205,7 +211,7 @@ fn a_leader_that_cannot_commit_stops_its_log_and_keeps_room_for_a_failover() {
             tokio::time::sleep(TIMEOUT / 200).await;
         };
         for byte in 0..8 {
-            propose(replace(SETTINGS_MAX_BYTES - 1, byte, 0)).await;
+            propose(replace(SETTINGS_MAX_BYTES - 1, byte, TableVersion::NONE)).await;
         }
         let settings_bytes = storage.log_bytes();
         assert!(

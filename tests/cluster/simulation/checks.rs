@@ -8,7 +8,7 @@ use larder::base::slot::{SLOT_COUNT, Slot, slot_of};
 use larder::cluster_node::node::Node;
 use larder::cluster_rules::id::{ClusterId, NodeId, NodeProcess};
 use larder::cluster_rules::slot_set::SlotSet;
-use larder::cluster_rules::slot_table::{SlotRange, SlotTable, TableVersion};
+use larder::cluster_rules::slot_table::{FullVersion, SlotRange, SlotTable, TableVersion};
 use larder::hub::replication::WritePosition;
 use larder::raft::RaftStatus;
 use larder::store::db::Db;
@@ -22,7 +22,7 @@ use crate::host::Host;
 #[derive(Default)]
 pub struct Seen {
     /// The digest of every version of the slot table.
-    digests: BTreeMap<TableVersion, u64>,
+    digests: BTreeMap<FullVersion, u64>,
     /// All clusters that any node has ever belonged to.
     clusters: Vec<ClusterId>,
     /// The last table of each node.
@@ -108,14 +108,17 @@ impl Seen {
                 copies.follow(&before, table, hosts);
             }
             let is_new = |range: &&SlotRange| {
-                range.continues == 0 && (range.epoch > before.version || is_recovery)
+                range.continues == TableVersion::NONE
+                    && (range.epoch > before.version || is_recovery)
             };
             for range in table.ranges.iter().filter(is_new) {
                 let earlier = before
                     .ranges
                     .iter()
                     .filter(|old| old.start <= range.end && range.start <= old.end);
-                for old in earlier.filter(|old| old.epoch != 0 && old.epoch != range.epoch) {
+                for old in earlier
+                    .filter(|old| old.epoch != TableVersion::NONE && old.epoch != range.epoch)
+                {
                     assert!(
                         is_recovery || !may_return(&before, old, hosts),
                         "S5: {old:?} has started empty"

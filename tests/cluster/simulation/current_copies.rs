@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use larder::base::slot::Slot;
 use larder::cluster_rules::id::NodeId;
 use larder::cluster_rules::slot_set::SlotSet;
-use larder::cluster_rules::slot_table::SlotTable;
+use larder::cluster_rules::slot_table::{SlotTable, TableVersion};
 
 use crate::host::Host;
 
@@ -24,8 +24,9 @@ pub struct CurrentCopies {
 impl CurrentCopies {
     /// Checks S11 for the next table, and notes its copies.
     pub fn follow(&mut self, before: &SlotTable, table: &SlotTable, hosts: &[Host]) {
-        let emptied =
-            table.slots_where(|range| range.epoch > before.version && range.continues == 0);
+        let emptied = table.slots_where(|range| {
+            range.epoch > before.version && range.continues == TableVersion::NONE
+        });
         let failed_over = table.slots_where(|range| {
             let owner = before
                 .owner(range.start)

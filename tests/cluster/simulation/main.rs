@@ -86,7 +86,7 @@ use larder::base::clock::system_boot_time;
 use larder::base::rng::Rng;
 use larder::base::slot::SLOT_COUNT;
 use larder::cache_policy::memory_budget::COPY_WAIT;
-use larder::cluster_rules::slot_table::TableVersion;
+use larder::cluster_rules::slot_table::FullVersion;
 use larder::config::Config;
 use libtest_mimic::{Arguments, Failed, Trial};
 use support::compression;
@@ -151,7 +151,7 @@ pub struct World {
     failure_grace_s: u64,
     seen: Seen,
     /// The newest version of the slot table at the last check of the replicas.
-    checked_version: Option<TableVersion>,
+    checked_version: Option<FullVersion>,
     clients: Clients,
     publishers: Publishers,
     applications: Option<Applications>,
@@ -603,7 +603,7 @@ fn play(seed: u64, is_verbose: bool, replicas: u8) -> Summary {
         clients.answered,
         clients.lost,
         publishers.delivered,
-        seen.newest().version,
+        seen.newest().version.0,
     ]
 }
 

@@ -7,6 +7,7 @@
 use std::sync::atomic::Ordering;
 
 use larder::base::limits::CLUSTER_NODES_SUPPORTED;
+use larder::cluster_rules::slot_table::TableVersion;
 
 use crate::faults::start_all;
 use crate::host::Host;
@@ -105,8 +106,8 @@ impl World {
 
     /// Runs until the slot table has stayed the same for longer than a node pauses between its
     /// proposals. Returns its version, and the bytes that had been sent when it appeared.
-    fn come_to_rest(&mut self) -> (u64, usize) {
-        let mut last = (0, 0);
+    fn come_to_rest(&mut self) -> (TableVersion, usize) {
+        let mut last = (TableVersion::NONE, 0);
         let mut since_ms = self.now_ms();
         self.wait(10 * SETTLE_MS, "the table rests", |world| {
             if world.seen.newest().version != last.0 {
@@ -131,7 +132,7 @@ pub fn a_crash_among_30_nodes_makes_few_tables(seed: u64) {
     let failover_ms = world.recover_from_crash(&[world.roles().non_voters[0]]);
     let replicated_ms = world.now_ms() - began_ms;
     let (last_version, last_bytes) = world.come_to_rest();
-    let versions = last_version - first_version;
+    let versions = last_version.0 - first_version.0;
     let megabytes = (last_bytes - first_bytes) as f64 / 1e6;
     println!(
         "a crash among {count} nodes: {versions} tables, {megabytes:.1} MB; served after {failover_ms} ms, replicated after {replicated_ms} ms"

@@ -25,7 +25,7 @@ use larder::cluster_rules::health::{Bottleneck, TimeoutAdvice};
 use larder::cluster_rules::id::{ClusterId, NodeId};
 use larder::cluster_rules::removal_forecast::{KeyCount, NodeMemory};
 use larder::cluster_rules::saved_node::SavedNode;
-use larder::cluster_rules::slot_table::SlotTable;
+use larder::cluster_rules::slot_table::{SlotTable, TableVersion};
 use larder::command::acl::sources::AgreedUsers;
 use larder::command::core::gateway_link::{LinkMessage, PROVISIONAL, RESERVED, Refusal};
 use larder::command::scripting::function::shared::StoredLibrary;
@@ -189,7 +189,7 @@ fn the_metadata_of_a_node_is_frozen() {
         spread: SpreadDatabase::new(15).expect("a database"),
         levels: FormatLevels::of_release(5),
         table_generation: 6,
-        table_version: 7,
+        table_version: TableVersion(7),
         cluster: ClusterId(8),
         cannot_vote: true,
         timeout_advice: Some(TimeoutAdvice {

@@ -36,7 +36,7 @@ use larder_cluster_rules::bootstrap::{
 };
 use larder_cluster_rules::id::{ClusterId, NodeId};
 use larder_cluster_rules::slot_table::{
-    ChangeError, ClientAddress, Member, TableChange, TableVersion,
+    ChangeError, ClientAddress, FullVersion, Member, TableChange,
 };
 use larder_raft::ConsensusError;
 
@@ -328,7 +328,7 @@ async fn join_cluster(context: &BootstrapContext, cluster: ClusterId) {
         let view = node.gossip().view().borrow().clone();
         for peer in view.alive().filter(|peer| peer.metadata.cluster == cluster) {
             node.rpc().set_address(peer.id, peer.peer_addr);
-            node.tables().fetch(peer.id, TableVersion::default()).await;
+            node.tables().fetch(peer.id, FullVersion::default()).await;
             node.ownership().install_newest();
             if node.ownership().table().cluster.is_bootstrapped() {
                 return;

@@ -17,8 +17,8 @@ use crate::slots::ownership::UnloggedSlots;
 use larder_cluster_rules::copy_states::{CopyEvent, CopyState, Liveness};
 use larder_cluster_rules::id::NodeProcess;
 use larder_cluster_rules::slot_set::SlotSet;
-use larder_cluster_rules::slot_table::Member;
 use larder_cluster_rules::slot_table::in_sync::ReplicaChange;
+use larder_cluster_rules::slot_table::{Member, TableVersion};
 
 /// Hash slots that a detached copy leaves one by one. After further writes it leaves all, because
 /// each proposal delays a reply and splits a range.
@@ -88,7 +88,7 @@ impl InSyncSets {
             // returned since, its copy must be compared first.
             let joined_at = own
                 .joined_at
-                .max(member.map_or(0, |member| member.joined_at));
+                .max(member.map_or(TableVersion::NONE, |member| member.joined_at));
             let continued = self
                 .table
                 .slots_where(|range| range.epoch > joined_at)

@@ -33,7 +33,7 @@ use larder_cluster_rules::id::{NodeId, NodeProcess};
 use larder_cluster_rules::replica_placement::Partners;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_cluster_rules::slot_table::in_sync::ReplicaChange;
-use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
+use larder_cluster_rules::slot_table::{FullVersion, SlotTable};
 use larder_store::replication::changeset::ChangesetNumber;
 
 /// Time between two checks while there is work, and between two proposals of this node.
@@ -101,7 +101,7 @@ struct InSyncSets {
     /// At most one.
     proposal: JoinSet<()>,
     /// Table version on which the last proposal was based.
-    proposed_on: TableVersion,
+    proposed_on: FullVersion,
     /// Time of the last proposal.
     proposed_at: MonoTime,
 }
@@ -198,7 +198,7 @@ impl InSyncSets {
             comparisons: JoinSet::new(),
             out_of_memory: BTreeMap::new(),
             proposal: JoinSet::new(),
-            proposed_on: TableVersion::default(),
+            proposed_on: FullVersion::default(),
             proposed_at: MonoTime::ZERO,
         }
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ReplicaChange;
 use crate::id::{NodeId, NodeProcess};
-use crate::slot_table::{ChangeError, SlotTable, TableChange};
+use crate::slot_table::{ChangeError, SlotTable, TableChange, TableVersion};
 
 /// At most one proposal of each kind for each primary, because a decision voids only the proposals
 /// of later versions.
@@ -21,7 +21,7 @@ pub struct Batch {
 struct InSyncProposal {
     incarnation: u64,
     changes: Vec<ReplicaChange>,
-    known: u64,
+    known: TableVersion,
 }
 
 /// See [`TableChange::HandOver`].
@@ -30,7 +30,7 @@ struct HandOverProposal {
     incarnation: u64,
     to: NodeId,
     slots: Vec<(u16, u16)>,
-    known: u64,
+    known: TableVersion,
 }
 
 impl Batch {

@@ -18,7 +18,7 @@ pub(super) mod batch;
 use serde::{Deserialize, Serialize};
 
 use super::validate::InvalidTable;
-use super::{ChangeError, Member, SlotRange, SlotTable};
+use super::{ChangeError, Member, SlotRange, SlotTable, TableVersion};
 use crate::id::{NodeId, NodeProcess};
 use crate::slot_placement::NO_OWNER;
 use crate::slot_set::SlotSet;
@@ -129,14 +129,14 @@ impl SlotTable {
         &mut self,
         primary: NodeProcess,
         changes: &[ReplicaChange],
-        known: u64,
+        known: TableVersion,
     ) -> Result<(), ChangeError> {
         for change in changes {
             check_ranges(&change.slots, self.all_slots_count())?;
         }
         let owner = self.current_index(primary)?;
 
-        let decided_at = self.version + 1;
+        let decided_at = self.version.next();
         let mut result = Err(ChangeError::NoChange);
         for replica in changes {
             let is_listed = |at: &usize| self.members[*at].process() == replica.process();
@@ -185,7 +185,7 @@ impl SlotTable {
         primary: NodeProcess,
         to: NodeId,
         slots: &[(u16, u16)],
-        known: u64,
+        known: TableVersion,
     ) -> Result<(), ChangeError> {
         check_ranges(slots, self.all_slots_count())?;
         let owner = self.current_index(primary)? as u16;
@@ -198,7 +198,7 @@ impl SlotTable {
             {
                 return false;
             }
-            *range = range.handed_to(successor, self.replicas > 0, self.version + 1);
+            *range = range.handed_to(successor, self.replicas > 0, self.version.next());
             true
         };
 
@@ -283,7 +283,9 @@ mod tests {
         absent, cluster_slots_entries, commit, emptied_since, end_of_wait, fail, lose, member,
         migrate, new_cluster, range, replicated, run_primaries, settle,
     };
-    use crate::slot_table::{ChangeError, Member, MembershipState, SlotTable, TableChange};
+    use crate::slot_table::{
+        ChangeError, Member, MembershipState, SlotTable, TableChange, TableVersion,
+    };
     use larder_base::slot::SLOT_COUNT;
 
     const SLOTS: std::ops::Range<u16> = 0..SLOT_COUNT as u16;
@@ -294,7 +296,7 @@ mod tests {
         slot: u16,
         replica: NodeId,
         joins: bool,
-        known: u64,
+        known: TableVersion,
     ) -> TableChange {
         let process = |member: Option<&Member>| {
             member.map_or((replica, 0), |found| (found.id, found.incarnation))
@@ -430,7 +432,7 @@ mod tests {
                 let version = table.version;
                 settle(&mut table);
                 let ranges = cluster_slots_entries(&table);
-                let changes = table.version - version;
+                let changes = table.version.0 - version.0;
                 assert!(
                     ranges < 40 && changes < 80,
                     "{ranges} ranges after {changes} changes"
@@ -494,7 +496,7 @@ mod tests {
         let to = member(1).id;
         let known = table.version;
         let slots = before.merged_ranges(id);
-        let hand_over = |known: u64| TableChange::HandOver {
+        let hand_over = |known: TableVersion| TableChange::HandOver {
             id,
             incarnation: 1,
             to,
@@ -502,7 +504,7 @@ mod tests {
             known,
         };
         assert_eq!(
-            table.apply(&hand_over(1)),
+            table.apply(&hand_over(TableVersion::FIRST)),
             Err(ChangeError::NoChange),
             "there are later decisions"
         );
@@ -618,7 +620,7 @@ mod tests {
     #[test]
     fn the_table_of_a_large_cluster_is_small() {
         let mut table = new_cluster(32, 1);
-        table.version = 1 << 20;
+        table.version = TableVersion(1 << 20);
         settle(&mut table);
         let encoded = postcard::to_allocvec(&table).expect("encodes");
         assert!(table.ranges.len() <= 1024, "{} ranges", table.ranges.len());
@@ -639,7 +641,7 @@ mod tests {
     }
 
     /// Checks one slot after a change. `known` is the version that a proposal names.
-    fn check(before: &SlotTable, table: &SlotTable, slot: u16, known: Option<u64>) {
+    fn check(before: &SlotTable, table: &SlotTable, slot: u16, known: Option<TableVersion>) {
         let (old_owner, old_in_sync) = copies(before, slot);
         let (owner, in_sync) = copies(table, slot);
         let old = range(before, slot);
@@ -669,7 +671,7 @@ mod tests {
         if before
             .in_sync_members(&old)
             .any(|replica| replica.is_present() || replica.is_awaited())
-            || new.continues != 0
+            || new.continues != TableVersion::NONE
         {
             assert!(
                 owner.is_some_and(|owner| old_in_sync.contains(&owner)),
@@ -694,7 +696,7 @@ mod tests {
                 let slot = slots[usize::from(slot)];
                 incarnations[usize::from(number)] += u64::from(kind == 1);
                 let incarnation = incarnations[usize::from(number)];
-                let known = table.version.saturating_sub(age);
+                let known = TableVersion(table.version.0.saturating_sub(age));
                 let change = match (kind, table.owner(slot)) {
                     (0, _) => absent(&table, &[number], MembershipState::Active, 10),
                     (8, _) => end_of_wait(&table, number),

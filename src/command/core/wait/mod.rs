@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use larder_base::clock::{RunTime, UnixTime};
 use larder_cluster_rules::slot_set::SlotSet;
+use larder_cluster_rules::slot_table::TableVersion;
 use larder_hub::cache::purge::Purge;
 use larder_hub::clients::Client;
 use larder_hub::cluster::AdminOutcome;
@@ -76,7 +77,7 @@ pub struct Proposal {
 pub struct RunningPurge {
     pub purge: Arc<Purge>,
     /// Version of the slot table at the start, if the reply must name the covered slots.
-    pub table_version: Option<u64>,
+    pub table_version: Option<TableVersion>,
     pub began: UnixTime,
 }
 
@@ -87,7 +88,7 @@ pub struct KeyListing {
     /// The slots to cover for a gateway.
     pub(crate) slots: Option<SlotSet>,
     /// Version of the slot table at the start, if there are slots to cover.
-    pub(crate) table_version: u64,
+    pub(crate) table_version: TableVersion,
     /// The shards that are not done.
     pub(crate) shards: Range<usize>,
     /// The position in the first of them.
