@@ -192,6 +192,7 @@ fn no_command_is_quadratic() {
         }
     }
     for (name, prepare) in prepared::all() {
+        println!("{name}");
         let [(small, is_ok), (large, _)] = [SIZE, 2 * SIZE].map(|size| {
             let mut client = counter.server.connect().hello3();
             client.check("FLUSHALL", "OK");
