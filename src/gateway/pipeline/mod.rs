@@ -48,6 +48,7 @@ use crate::upstream::Upstream;
 use larder_base::limits::BACKPRESSURE_MAX_BYTES;
 use larder_base::slot::Slot;
 use larder_cluster_rules::gateway_request_order::{LinkId, PartId, Scope};
+use larder_cluster_rules::routing::RoutingView;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_command::cluster::gateway::PartTarget;
 use larder_command::core::context::WorkerLocal;
@@ -142,9 +143,7 @@ impl Pipeline {
     pub fn written_slots(&self) -> SlotSet {
         let mut slots = SlotSet::default();
         for request in self.pending.iter().filter(|request| request.writes) {
-            let sent = request.parts.iter().map(|part| part.target);
-            let later = self.later_waves.iter().flatten().map(|part| part.target);
-            for slot in sent.chain(later).filter_map(PartTarget::slot) {
+            for slot in self.targets_of(request).filter_map(PartTarget::slot) {
                 slots.insert(slot);
             }
             if let Some(slot) = request.destination_slot {
@@ -155,10 +154,33 @@ impl Pipeline {
             if let Some(coverage) = &request.coverage
                 && request.merge == MergeRule::Flushed
             {
-                slots = slots.union(&coverage.missing);
+                let replies = request.parts.iter().filter_map(RequestPart::reply);
+                slots = slots.union(&coverage.missing_after(replies));
             }
         }
         slots
+    }
+
+    /// The targets of a request's parts, with those of the later waves of a transaction.
+    fn targets_of(&self, request: &PendingRequest) -> impl Iterator<Item = PartTarget> {
+        let later = self.later_waves.iter().flatten().map(|part| part.target);
+        request.parts.iter().map(|part| part.target).chain(later)
+    }
+
+    /// Whether a part would have gone to a node of the view `before` that has failed since.
+    #[cold]
+    fn has_lost_node(
+        &self,
+        request: &PendingRequest,
+        before: &RoutingView,
+        now: &RoutingView,
+    ) -> bool {
+        now.table.deaths_since(&before.table).any(|dead| {
+            let mut members = self
+                .targets_of(request)
+                .flat_map(|target| target.member(before));
+            members.any(|member| member.process() == dead)
+        })
     }
 
     /// Whether the client is blocked on another node.
@@ -448,15 +470,15 @@ impl Pipeline {
             request.writes,
             request.parts.iter().map(RequestPart::slot),
         );
-        self.pending.push_back(request);
 
-        // A write may have waited behind those of clients that have left. If a member has failed in
-        // that time, the outage has delayed this write, too.
+        // A write may have waited behind those of clients that have left. If its own node has
+        // failed in that time, it would have met the outage without the wait, too.
         if let Some(before) = context.view_before_wait
-            && context.view().table.deaths_since(&before.table).count() > 0
+            && self.has_lost_node(&request, before, &context.view())
         {
             context.order().meet_outage();
         }
+        self.pending.push_back(request);
     }
 
     /// Moves the messages for the client behind the last pending request. So an invalidation never

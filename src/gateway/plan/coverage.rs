@@ -35,8 +35,8 @@ use larder_resp::reply_framing::parse_array_header;
 /// Progress of one command over all slots.
 pub(crate) struct Coverage {
     request: OwnedArgs,
-    /// The slots that no round has covered yet.
-    pub missing: SlotSet,
+    /// The slots that no earlier round has covered.
+    missing: SlotSet,
     /// The slots that each node was asked for in this round, in the order of the parts.
     asked: BTreeMap<NodeId, SlotSet>,
     /// The results for the covered slots.
@@ -136,6 +136,15 @@ impl Coverage {
             .err()
             .map(|error| format!("-{error}\r\n").into_bytes());
         self.failure.is_none()
+    }
+
+    /// The slots that are still missing after these replies of the present round.
+    pub(crate) fn missing_after<'a>(&self, replies: impl Iterator<Item = &'a [u8]>) -> SlotSet {
+        let mut missing = self.missing.clone();
+        for (covered, _) in replies.filter_map(split_reply) {
+            missing = missing.without(&covered);
+        }
+        missing
     }
 
     /// Records one event for a flush or a purge that has ended, unless no node has done its part.

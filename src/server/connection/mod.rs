@@ -202,7 +202,7 @@ impl Connection {
             if self.has_report() {
                 self.report(&mut scratch.worker);
             }
-            if self.waiting.is_some() || self.movable.input_ended {
+            if self.waiting.is_some() || self.has_left() {
                 self.update_waiting_writes(cx, &scratch.worker, &next);
             }
             match next {

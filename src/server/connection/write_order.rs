@@ -58,6 +58,13 @@ impl WaitingWrites {
 }
 
 impl Connection {
+    /// Whether the client has left. It counts as gone once the server reads no further request,
+    /// because the end of its input would then go unnoticed.
+    #[inline]
+    pub(super) fn has_left(&self) -> bool {
+        self.movable.input_ended || self.movable.state != ConnectionState::Open
+    }
+
     /// Ends a turn of a connection that has waiting requests, or whose client has left.
     #[cold]
     pub(super) fn update_waiting_writes(
@@ -66,7 +73,7 @@ impl Connection {
         worker: &WorkerLocal,
         next: &NextStep,
     ) {
-        if self.movable.input_ended {
+        if self.has_left() {
             return self.hold_up_later_writes(worker);
         }
 

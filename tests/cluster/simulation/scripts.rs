@@ -163,6 +163,18 @@ pub const SCRIPTS: &[Script] = &[
     ),
     script!(gateway::a_rename_between_slots_undoes_no_later_write, 4),
     script!(gateway::a_delayed_flush_undoes_no_later_write, 4),
+    script!(
+        gateway::a_rename_before_a_protocol_error_undoes_no_later_write,
+        4
+    ),
+    script!(
+        gateway::a_left_flush_delays_no_write_at_a_node_that_has_answered,
+        4
+    ),
+    script!(
+        gateway::a_failover_of_another_slot_drops_no_waiting_write,
+        4
+    ),
     script!(gateway::a_write_at_a_frozen_owner_undoes_no_later_one, 4),
     script!(gateway::a_silent_link_to_a_member_causes_no_error, 2),
     script!(gateway::a_freeze_of_the_only_node_is_only_a_delay, 2),

@@ -3,7 +3,7 @@
 use larder::config::Config;
 
 use super::connection::Connection;
-use super::{DELIVERY_MS, Scenario};
+use super::{DELIVERY_MS, FREEZE_MS, Scenario};
 use crate::host::NODE_TIMEOUT_MS;
 use crate::{STEP_MS, case_of};
 
@@ -199,6 +199,11 @@ pub fn a_rename_between_slots_undoes_no_later_write(seed: u64) {
     write_again_before_a_later_step(seed, "RENAME @key %key");
 }
 
+/// The gateway reads nothing more after that error, so it does not see the client leave.
+pub fn a_rename_before_a_protocol_error_undoes_no_later_write(seed: u64) {
+    write_again_before_a_later_step(seed, "RENAME @key %key\n*x");
+}
+
 /// The flush is on a link that has lost a packet, and the later write takes another link.
 pub fn a_delayed_flush_undoes_no_later_write(seed: u64) {
     let mut scenario = Scenario::new(seed);
@@ -227,6 +232,43 @@ pub fn a_delayed_flush_undoes_no_later_write(seed: u64) {
     scenario.world.pass(NODE_TIMEOUT_MS);
     scenario.check(&mut second, &format!("GET {key}"), &[r#""new""#]);
     assert_eq!(scenario.world.seen.deaths, 0);
+}
+
+/// The workers of the victim stand still, and a client leaves a flush behind.
+pub fn a_left_flush_delays_no_write_at_a_node_that_has_answered(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let mut client = scenario.connect(scenario.survivors[0]);
+    scenario.world.hosts[scenario.victim].is_busy = true;
+    client.send("FLUSHALL");
+    scenario.world.pass(CLIENT_TIMEOUT_MS);
+    client.close_sending();
+
+    for number in scenario.survivors.clone() {
+        let key = scenario.tag_of(number);
+        scenario.check_at_survivor(&format!("SET {key} new"), &["OK"]);
+    }
+    assert!(client.poll_reply().is_pending(), "the flush still waits");
+}
+
+/// A client sends a write and closes its side, as `nc -N` does. The write waits for a request that
+/// another client has left behind, until the victim's failover. Its own slot never lacks an owner.
+pub fn a_failover_of_another_slot_drops_no_waiting_write(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let gateway = scenario.survivors[0];
+    let source = scenario.tag_of(scenario.victim);
+    let tag = scenario.tag_of(scenario.survivors[1]);
+    let [mut first, mut second] = [0, 1].map(|worker| scenario.connect_to_worker(gateway, worker));
+    scenario.check(&mut first, &format!("SET {source} old"), &["OK"]);
+
+    scenario.world.freeze(scenario.victim, FREEZE_MS);
+    first.send(&format!("RENAME {source} {tag}renamed"));
+    scenario.world.pass(CLIENT_TIMEOUT_MS);
+    first.close_sending();
+    second.send(&format!("SET {tag}other new"));
+    second.close_sending();
+
+    assert_eq!(scenario.reply(&mut second), "OK");
+    assert!(scenario.world.seen.deaths > 0, "the write has waited");
 }
 
 /// The workers of the owner stand still for longer than a gateway would hold a request, but its
