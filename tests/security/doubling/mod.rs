@@ -11,6 +11,7 @@ use std::fs;
 use larder::command::core::registry::Command;
 use larder::command::families;
 use support::client::{Client, encode};
+use support::paths::in_repository;
 use support::program::larder_path;
 use support::server::Server;
 use support::tool;
@@ -45,8 +46,7 @@ const LEFT_OUT: &[&str] = &[
     "hello",
     "debug",
     "pfselftest",
-    // They read the clock through the vDSO, which valgrind unmaps, and have no input that could
-    // grow.
+    // They wait or report, and have no input that could grow.
     "overview",
     "wait",
     "waitaof",
@@ -74,7 +74,8 @@ impl Counter {
             dir.path().display()
         );
         let script = format!(
-            "#!/bin/sh\nexec valgrind {options} {} \"$@\"\n",
+            "#!/bin/sh\nexec {} {options} {} \"$@\"\n",
+            in_repository("tests/support/valgrind.py").display(),
             larder_path()
         );
         let path = dir.path().join("larder");
