@@ -177,15 +177,21 @@ impl UpstreamPool {
         }
     }
 
-    /// Whether an upstream that several clients share is silent.
+    /// Whether an upstream is silent. That of a blocking command does not count, because it is
+    /// meant to wait.
     pub(crate) fn has_silent_upstream(&self) -> bool {
         let now = self.hub.clock.mono_time();
         let is_silent = |upstream: &Rc<Upstream>| upstream.is_silent(now);
         let shared = self.shared().map(RefCell::borrow);
+        let dedicated = self.dedicated.borrow();
         shared
             .iter()
             .any(|shared| shared.by_key.values().any(is_silent))
             || self.for_scripts.borrow().values().flatten().any(is_silent)
+            || dedicated
+                .iter()
+                .filter_map(Weak::upgrade)
+                .any(|upstream| upstream.purpose() == Purpose::Watch && is_silent(&upstream))
     }
 
     /// Closes upstreams that are unused, or whose node has failed, restarted or left the cluster.

@@ -146,9 +146,6 @@ impl Pipeline {
             for slot in self.targets_of(request).filter_map(PartTarget::slot) {
                 slots.insert(slot);
             }
-            if let Some(slot) = request.destination_slot {
-                slots.insert(slot);
-            }
 
             // A purge is left out. It may take long, and a key that it removes late is only a miss.
             if let Some(coverage) = &request.coverage
@@ -161,10 +158,12 @@ impl Pipeline {
         slots
     }
 
-    /// The targets of a request's parts, with those of the later waves of a transaction.
+    /// The targets of a request's parts, with those of the steps that have not begun.
     fn targets_of(&self, request: &PendingRequest) -> impl Iterator<Item = PartTarget> {
         let later = self.later_waves.iter().flatten().map(|part| part.target);
-        request.parts.iter().map(|part| part.target).chain(later)
+        let destination = request.destination_slot.map(PartTarget::Slot);
+        let sent = request.parts.iter().map(|part| part.target);
+        sent.chain(later).chain(destination)
     }
 
     /// Whether a part would have gone to a node of the view `before` that has failed since.
@@ -176,10 +175,11 @@ impl Pipeline {
         now: &RoutingView,
     ) -> bool {
         now.table.deaths_since(&before.table).any(|dead| {
-            let mut members = self
-                .targets_of(request)
-                .flat_map(|target| target.member(before));
-            members.any(|member| member.process() == dead)
+            // A request without a slot has no part for a dead node now, but would have had one.
+            self.targets_of(request).any(|target| {
+                let member = target.member(before);
+                target.slot().is_none() || member.is_some_and(|member| member.process() == dead)
+            })
         })
     }
 

@@ -284,6 +284,11 @@ impl Upstream {
         }
     }
 
+    /// Its present use.
+    pub(crate) fn purpose(&self) -> Purpose {
+        self.state.borrow().purpose
+    }
+
     /// Changes its use.
     pub(crate) fn set_purpose(&self, purpose: Purpose) {
         self.state.borrow_mut().purpose = purpose;

@@ -162,6 +162,10 @@ pub const SCRIPTS: &[Script] = &[
         4
     ),
     script!(gateway::a_rename_between_slots_undoes_no_later_write, 4),
+    script!(
+        gateway::a_write_that_is_read_before_the_close_waits_for_the_old_one,
+        4
+    ),
     script!(gateway::a_delayed_flush_undoes_no_later_write, 4),
     script!(
         gateway::a_rename_before_a_protocol_error_undoes_no_later_write,

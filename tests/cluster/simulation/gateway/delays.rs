@@ -204,6 +204,58 @@ pub fn a_rename_before_a_protocol_error_undoes_no_later_write(seed: u64) {
     write_again_before_a_later_step(seed, "RENAME @key %key\n*x");
 }
 
+/// The worker with the later write is quicker than the one that notices the close. The old write
+/// waits on a shared link, on the link that reads the source of a rename, or on one that watches.
+pub fn a_write_that_is_read_before_the_close_waits_for_the_old_one(seed: u64) {
+    /// The gateway finds a silent link within 150 ms.
+    const TIMEOUT_MS: u64 = 150 + 2 * STEP_MS;
+    let cases: [(&str, &[&str], &str); 3] = [
+        ("PING", &["PONG"], "SET @key old"),
+        ("SET @source old", &["OK"], "RENAME @source %key"),
+        (
+            "WATCH @other\nMULTI\nSET @key old",
+            &["OK", "OK", "QUEUED"],
+            "EXEC",
+        ),
+    ];
+    let mut scenario = Scenario::new(seed);
+    let gateway = scenario.survivors[0];
+    let near = scenario.tag_of(scenario.survivors[1]);
+    let far = scenario.tag_of(scenario.victim);
+    let with_tags = |lines: &str| lines.replace('@', &far).replace('%', &near);
+    let addresses = [gateway, scenario.victim].map(|number| scenario.world.hosts[number].ip);
+
+    for (opening, replies, request) in cases {
+        let [mut first, mut second] =
+            [0, 1].map(|worker| scenario.connect_to_worker(gateway, worker));
+        // This opens the links of each worker.
+        for connection in [&mut first, &mut second] {
+            scenario.check(connection, &with_tags("MSET @key 1 %key 1"), &["OK"]);
+        }
+        scenario.check(&mut first, &with_tags(opening), replies);
+
+        scenario.world.sim.hold(addresses[0], addresses[1]);
+        send_and_let_others_pass(&mut scenario, &mut first, &with_tags(request));
+        scenario.world.pass(TIMEOUT_MS);
+        assert!(first.poll_reply().is_pending(), "{request} is delayed");
+        // Both arrive in the same step, and the workers wake in this order.
+        second.send(&with_tags("MSET @key new %key new"));
+        first.close_sending();
+
+        scenario.world.pass(DELIVERY_MS);
+        scenario.release_messages();
+        assert_eq!(scenario.reply(&mut second), "OK");
+        scenario.reply(&mut first);
+        second.send(&with_tags("MGET @key %key"));
+        assert_eq!(
+            scenario.reply(&mut second),
+            r#"["new", "new"]"#,
+            "{request}"
+        );
+    }
+    assert_eq!(scenario.world.seen.deaths, 0);
+}
+
 /// The flush is on a link that has lost a packet, and the later write takes another link.
 pub fn a_delayed_flush_undoes_no_later_write(seed: u64) {
     let mut scenario = Scenario::new(seed);
