@@ -27,8 +27,9 @@ const TTLS: [&str; 4] = ["2", "60", "3600", "86400"];
 const FIRST_LONG_TTL: usize = 2;
 /// The pages in one round trip of [`fill`].
 const FILL_BATCH: usize = 50;
-/// The pause of a client between two rounds.
-const PAUSE: Duration = Duration::from_millis(10);
+/// A client's rounds follow a schedule, and catch up after a delay. Otherwise the machine's load
+/// would decide how many values of each size a period writes, and so how many keys fit.
+const ROUND_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Writes through a gateway until `node` evicts. The keys and their mean size are those that the
 /// clients leave behind, so that the number of keys is steady from the start.
@@ -115,8 +116,14 @@ impl Application {
                 && visitor.visit(&mut client).is_ok()
             {
                 connection = Some(client);
+                thread::sleep(
+                    visitor
+                        .scheduled_time()
+                        .saturating_sub(self.began.elapsed()),
+                );
+            } else {
+                thread::sleep(ROUND_INTERVAL);
             }
-            thread::sleep(PAUSE);
         }
         visitor.history
     }
@@ -143,6 +150,11 @@ impl Application {
 }
 
 impl Visitor<'_> {
+    /// The time since the start at which the present round should end.
+    fn scheduled_time(&self) -> Duration {
+        ROUND_INTERVAL * self.round as u32
+    }
+
     fn visit(&mut self, client: &mut Client) -> io::Result<()> {
         self.round += 1;
         self.use_cache(client)?;
@@ -162,11 +174,7 @@ impl Visitor<'_> {
 
     fn use_cache(&mut self, client: &mut Client) -> io::Result<()> {
         let application = self.application;
-        let phase = application
-            .began
-            .elapsed()
-            .div_duration_f64(application.period)
-            * TAU;
+        let phase = self.scheduled_time().div_duration_f64(application.period) * TAU;
         let length = self.rng.below((NOISE_BYTES * (2.0 + phase.cos())) as u64) as usize;
         let most = 1 + self.rng.below(CACHE_KEYS);
         let number = self.rng.below(most) as usize;
