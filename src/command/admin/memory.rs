@@ -74,7 +74,7 @@ const SUBCOMMANDS: &[Spec] = &[
     help_row("4.0.0", CommandGroup::Server, 0),
 ];
 
-/// The row of a subcommand on the whole server.
+/// Starts the table row of a `MEMORY` subcommand that takes no key and no argument.
 const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
     Spec::new(name, handler)
         .arity(2)
