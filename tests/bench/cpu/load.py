@@ -23,6 +23,9 @@ SAMPLES = 1 << 20
 # Longest wait for the replies to a batch, in seconds. A miss ends in this timeout, because its reply is shorter.
 REPLY_LIMIT_S = 20
 FILL_PIPELINE = 20
+MEMCACHED_STORED = b"STORED\r\n"
+# A full memcached sometimes finds no item that it can evict at once. Such a write counts as done, in its favour.
+MEMCACHED_REFUSAL = b"SERVER_ERROR out of memory storing object\r\n"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -69,7 +72,7 @@ def memcached_exchange(workload, value):
     data, count = workload.data, workload.keys_per_request
     value = b"%d\r\n%s\r\n" % (len(value), value.replace(b"%", b"%%"))
     if workload.writes:
-        return b"set %s 0 %d %s" % (KEY, data.ttl, value), b"STORED\r\n"
+        return b"set %s 0 %d %s" % (KEY, data.ttl, value), MEMCACHED_STORED
     return b"get%s\r\n" % (b" %s" % KEY * count), b"VALUE %s 0 %s" % (KEY, value) * count + b"END\r\n"
 
 
@@ -97,7 +100,8 @@ class Load:
         self.pipeline = workload.pipeline
         self.batches = map(bytes.__mod__, itertools.cycle(templates), zip(*[iter(numbers)] * templates[0].count(KEY)))
         self.replies = bytearray(reply.replace(KEY, KEY % FIRST_KEY))
-        self.ending = bytes(self.replies[-5:])
+        # The replies to reads differ in their keys, so only their end is compared.
+        self.ending = reply if workload.writes else reply[-5:]
         self.sockets = [socket.create_connection(("127.0.0.1", port)) for _ in range(connections)]
         for connection in self.sockets:
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -114,7 +118,17 @@ class Load:
     def receive(self, connection):
         size = connection.recv_into(self.replies, 0, socket.MSG_WAITALL)
         if size != len(self.replies) or not self.replies.endswith(self.ending):
-            raise RuntimeError(f"unexpected replies: {bytes(self.replies[: min(size, 200)])}")
+            self.accept_refusals(connection, bytes(self.replies[:size]))
+
+    def accept_refusals(self, connection, replies):
+        """Reads the rest of a batch in which memcached has refused writes. Any other reply is an error."""
+        if self.ending.startswith(MEMCACHED_STORED):
+            while replies.count(b"\n") < self.pipeline and (more := connection.recv(len(self.replies))):
+                replies += more
+            lines = replies.splitlines(keepends=True)
+            if len(lines) == self.pipeline and set(lines) <= {MEMCACHED_STORED, MEMCACHED_REFUSAL}:
+                return
+        raise RuntimeError(f"unexpected replies: {replies[:200]}")
 
     def run(self, seconds):
         """Sends batches for this time, or until the keys end. Returns the number of requests, which all have replies."""
