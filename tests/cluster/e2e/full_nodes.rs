@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use support::client::Client;
 use support::cluster::{Cluster, ClusterClient};
@@ -14,6 +15,10 @@ use super::gateway::databases::moves::move_database;
 const VALUE_BYTES: usize = 4000;
 /// More keys than three nodes hold.
 const WRITTEN_KEYS: usize = 60_000;
+/// The writer's pause after a failed write. At full speed, it would renew much of the other nodes'
+/// keys until the failover. LRU would then empty the dead node's slots first, and that node would
+/// not be full after its return.
+const BACKOFF: Duration = Duration::from_millis(10);
 
 fn keep_keys_through_changes(flags: &[&str]) {
     let mut cluster = Cluster::start(
@@ -49,8 +54,10 @@ fn keep_keys_through_changes(flags: &[&str]) {
         scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
                 let key = format!("new:{}", written.fetch_add(1, Ordering::Relaxed));
-                let reply = writer.try_cmd(&["SET", &key, &value]);
-                assert!(reply.is_none_or(|reply| !reply.to_string().starts_with("-OOM")));
+                match writer.try_cmd(&["SET", &key, &value]) {
+                    Some(reply) => assert_eq!(reply.to_string(), "OK"),
+                    None => thread::sleep(BACKOFF),
+                }
             }
         });
         let check = |cluster: &Cluster, change: &str| {
