@@ -9,7 +9,7 @@
 # The stages that need no other image come first, as Docker without BuildKit builds in file order.
 
 # Its version is the rust-version of Cargo.toml. A newer one works, too.
-ARG RUST_IMAGE=rust:1.95-bookworm
+ARG RUST_IMAGE=rust:1.100-bookworm
 
 # What both ways share: how the container behaves.
 FROM scratch AS common

@@ -56,9 +56,9 @@ impl NodeId {
         if text.len() != 2 * NODE_ID_BYTES {
             return None;
         }
-        for (byte, digits) in bytes.iter_mut().zip(text.chunks_exact(2)) {
-            let high = (digits[0] as char).to_digit(16)?;
-            let low = (digits[1] as char).to_digit(16)?;
+        for (byte, &[high, low]) in bytes.iter_mut().zip(text.as_chunks().0) {
+            let high = char::from(high).to_digit(16)?;
+            let low = char::from(low).to_digit(16)?;
             *byte = (high << 4 | low) as u8;
         }
         Some(Self(bytes))

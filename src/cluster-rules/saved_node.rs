@@ -54,7 +54,7 @@ impl SavedNode {
     /// The format level, a colon and hexadecimal digits, because tools print the auxiliary fields
     /// of a file.
     pub fn encode(&self) -> String {
-        let bytes = postcard::to_allocvec(self).unwrap_or_default();
+        let bytes = postcard::to_vec(self).unwrap_or_default();
         let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         // The table has no level before the bootstrap.
         let level = self.table.level.max(FormatLevels::default().oldest);

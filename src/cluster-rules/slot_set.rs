@@ -143,10 +143,10 @@ impl SlotSet {
     pub fn insert_range(&mut self, start: u16, end: u16) {
         let start = usize::from(start);
         let end = usize::from(end).min(ALL_SLOTS_COUNT - 1);
-        for word in start / 64..=end / 64 {
-            let from = u64::MAX << start.saturating_sub(word * 64);
-            let to = u64::MAX >> (word * 64 + 63).saturating_sub(end);
-            self.0[word] |= from & to;
+        for (at, word) in self.0[..=end / 64].iter_mut().enumerate().skip(start / 64) {
+            let from = u64::MAX << start.saturating_sub(at * 64);
+            let to = u64::MAX >> (at * 64 + 63).saturating_sub(end);
+            *word |= from & to;
         }
     }
 

@@ -603,8 +603,10 @@ mod tests {
 
     fn set(store: &ConfigStore, words: &[&str]) -> Result<(), String> {
         let pairs: Vec<(&[u8], &[u8])> = words
-            .chunks_exact(2)
-            .map(|pair| (pair[0].as_bytes(), pair[1].as_bytes()))
+            .as_chunks()
+            .0
+            .iter()
+            .map(|[name, value]| (name.as_bytes(), value.as_bytes()))
             .collect();
         store.set(&pairs).map_err(|error| error.to_string())
     }

@@ -513,8 +513,8 @@ impl Value for OutputLimits {
             ));
         }
         let mut changed = *self;
-        for group in words.chunks_exact(4) {
-            let target = match group[0].to_ascii_lowercase().as_str() {
+        for &[class, hard, soft, seconds] in words.as_chunks().0 {
+            let target = match class.to_ascii_lowercase().as_str() {
                 "normal" => &mut changed.normal,
                 "replica" | "slave" => &mut changed.replica,
                 "pubsub" => &mut changed.pubsub,
@@ -525,9 +525,9 @@ impl Value for OutputLimits {
                 }
             };
             let (Some(hard_bytes), Some(soft_bytes), Ok(soft_seconds)) = (
-                parse_memory(group[1]),
-                parse_memory(group[2]),
-                group[3].parse::<u32>(),
+                parse_memory(hard),
+                parse_memory(soft),
+                seconds.parse::<u32>(),
             ) else {
                 return Err(InvalidValue::new(
                     "Error in hard, soft or soft_seconds setting in buffer limit configuration.",

@@ -236,7 +236,7 @@ impl RequestKind {
 
 /// Forwarded request of one client.
 pub(crate) struct PendingRequest {
-    pub parts: SmallVec<[RequestPart; 1]>,
+    pub parts: SmallVec<RequestPart, 1>,
     pub merge: MergeRule,
     /// Present for a command on all slots. The parts are those of its present round.
     pub coverage: Option<Box<Coverage>>,
@@ -272,7 +272,7 @@ impl PendingRequest {
     #[inline(always)]
     fn with_parts(
         kind: RequestKind,
-        parts: SmallVec<[RequestPart; 1]>,
+        parts: SmallVec<RequestPart, 1>,
         merge: MergeRule,
         writes: bool,
     ) -> Self {
@@ -294,7 +294,7 @@ impl PendingRequest {
     /// Creates a request with a single part, whose reply is passed on unchanged.
     #[inline(always)]
     pub(crate) fn single(kind: RequestKind, part: RequestPart, writes: bool) -> Self {
-        Self::with_parts(kind, SmallVec::from_buf([part]), MergeRule::AsIs, writes)
+        Self::with_parts(kind, SmallVec::inline([part]), MergeRule::AsIs, writes)
     }
 
     /// Keeps what `append` writes behind this request's reply, and returns its length.

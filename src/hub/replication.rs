@@ -97,7 +97,7 @@ struct Shortage {
 /// processor's cache.
 #[derive(Debug, Default)]
 struct ReplicaSet {
-    nodes: SmallVec<[NodeId; 1]>,
+    nodes: SmallVec<NodeId, 1>,
     /// Number of slots with these replicas. A set without slots is free.
     slots: usize,
     /// The last changeset that all nodes have applied.
@@ -554,7 +554,7 @@ impl ShardProgress {
         if index == self.sets.len() {
             self.sets.push(ReplicaSet::default());
         }
-        self.sets[index].nodes = SmallVec::from_slice(nodes);
+        self.sets[index].nodes = SmallVec::from(nodes);
         self.update_sets();
         index
     }

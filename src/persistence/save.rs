@@ -244,7 +244,7 @@ fn write_keys(
                 // walk.
                 for slot in options.node.iter().flat_map(|(_, saved)| saved.iter()) {
                     if let Some(journal) = hub.keyspace.saved_journal(slot) {
-                        let value = postcard::to_allocvec(&(slot.number(), journal))
+                        let value = postcard::to_vec(&(slot.number(), journal))
                             .map_err(io::Error::other)?;
                         writer.flush_records(records)?;
                         writer.field(JOURNAL_FIELD, &value)?;

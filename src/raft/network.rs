@@ -4,6 +4,7 @@
 //! A message names its sender, its receiver and the Raft generation. A message that is malformed,
 //! inconsistent, or meant for another node or generation is refused and never reaches openraft.
 
+use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -18,6 +19,7 @@ use openraft::raft::{
 };
 use openraft::type_config::TypeConfigExt;
 use openraft::{EmptyNode, Instant, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use postcard::{DeserializerError, UnexpectedEnd};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{RAFT_LOG_BATCH, RAFT_MESSAGE_MAX_BYTES};
@@ -187,7 +189,7 @@ pub enum MessageError {
     #[error("the message is too long: {0} bytes")]
     TooLong(usize),
     #[error("the message cannot be decoded: {0}")]
-    Undecodable(postcard::Error),
+    Undecodable(DeserializerError<UnexpectedEnd, Infallible>),
     /// The parts of the message contradict each other.
     #[error("the message is inconsistent")]
     Inconsistent,
@@ -218,7 +220,7 @@ pub fn check(body: &[u8]) -> Result<(), MessageError> {
 }
 
 pub(super) fn encode_reply(reply: &RaftReply) -> Vec<u8> {
-    postcard::to_allocvec(reply).unwrap_or_default()
+    postcard::to_vec(reply).unwrap_or_default()
 }
 
 /// Creates a client for each other voter.
@@ -260,7 +262,7 @@ impl PeerClient {
             to: self.to,
             request,
         };
-        let body = postcard::to_allocvec(&message).map_err(unreachable_error)?;
+        let body = postcard::to_vec(&message).map_err(unreachable_error)?;
 
         // An entry that never arrives in time would keep all later ones from being committed.
         let transmission = Duration::from_millis((body.len() / SLOW_PATH_BYTES_PER_MS) as u64);

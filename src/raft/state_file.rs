@@ -10,12 +10,14 @@
 //! FNV-1a of all that (u64, little endian).
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use openraft::EntryPayload;
+use postcard::{DeserializerError, SerializerError, UnexpectedEnd};
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +64,7 @@ pub enum StateFileError {
     #[error("{0}: {1}")]
     Level(PathBuf, UnknownLevel),
     #[error("cannot encode the raft state: {0}")]
-    Encoding(postcard::Error),
+    Encoding(SerializerError<Infallible, Infallible>),
 }
 
 /// Reason that the content of a state file is refused.
@@ -76,7 +78,7 @@ pub enum InvalidState {
     #[error("it is damaged: the checksum is wrong")]
     Checksum,
     #[error("it cannot be decoded: {0}")]
-    Undecodable(postcard::Error),
+    Undecodable(DeserializerError<UnexpectedEnd, Infallible>),
     #[error("{0}")]
     Inconsistent(&'static str),
 }
@@ -115,8 +117,7 @@ impl From<StoredEntry> for Arc<Entry> {
 /// Size of a value in the file and in a message.
 pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
     // Counting cannot fail.
-    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default())
-        .unwrap_or_default()
+    postcard::serialized_size(value).unwrap_or_default()
 }
 
 /// Persistent state of a node. The entries of `log` are contiguous and start after `purged`. Clones
@@ -239,7 +240,7 @@ pub(super) fn encode(state: &StoredState) -> Result<Vec<u8>, StateFileError> {
     let mut bytes = Vec::with_capacity(4096);
     bytes.extend_from_slice(&MAGIC);
     bytes.extend_from_slice(&state.level.to_le_bytes());
-    let mut bytes = postcard::to_extend(state, bytes).map_err(StateFileError::Encoding)?;
+    postcard::to_extend(state, &mut bytes).map_err(StateFileError::Encoding)?;
     let sum = checksum(&bytes);
     bytes.extend_from_slice(&sum.to_le_bytes());
     Ok(bytes)

@@ -46,11 +46,11 @@ fn field_of(map: &OwnedFrame, name: &str) -> Option<String> {
     let OwnedFrame::Array(fields) = map else {
         return None;
     };
-    text_of(
-        &fields
-            .chunks_exact(2)
-            .find(|pair| text_of(&pair[0]).is_some_and(|own| own == name))?[1],
-    )
+    let (pairs, _) = fields.as_chunks();
+    let [_, value] = pairs
+        .iter()
+        .find(|[key, _]| text_of(key).is_some_and(|own| own == name))?;
+    text_of(value)
 }
 
 /// The host and the client port of a node, by the reply to CLUSTER NODES.

@@ -177,7 +177,7 @@ impl fmt::Debug for Args<'_> {
 #[derive(Clone, Debug)]
 pub struct OwnedArgs {
     bytes: Box<[u8]>,
-    ranges: SmallVec<[Range32; OWNED_RANGES_INLINE]>,
+    ranges: SmallVec<Range32, OWNED_RANGES_INLINE>,
 }
 
 impl OwnedArgs {

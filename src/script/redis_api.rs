@@ -280,11 +280,11 @@ fn error_line(text: &[u8]) -> Vec<u8> {
 pub fn sha1_hex(bytes: &[u8]) -> [u8; 40] {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let mut text = [0; 40];
-    for (pair, byte) in text.chunks_exact_mut(2).zip(Sha1::digest(bytes)) {
-        pair.copy_from_slice(&[
+    for (pair, byte) in text.as_chunks_mut().0.iter_mut().zip(Sha1::digest(bytes)) {
+        *pair = [
             DIGITS[usize::from(byte >> 4)],
             DIGITS[usize::from(byte & 15)],
-        ]);
+        ];
     }
     text
 }

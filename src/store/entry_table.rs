@@ -392,11 +392,11 @@ impl EntryTable {
     pub(crate) fn prepare_removals(
         &self,
         handles: impl Iterator<Item = Handle> + Clone,
-    ) -> SmallVec<[KeyHash; REMOVALS_MAX]> {
+    ) -> SmallVec<KeyHash, REMOVALS_MAX> {
         for handle in handles.clone() {
             self.prefetch(handle, KEY_PREFETCH_BYTES);
         }
-        let hashes: SmallVec<[KeyHash; REMOVALS_MAX]> =
+        let hashes: SmallVec<KeyHash, REMOVALS_MAX> =
             handles.map(|handle| self.key_hash(handle)).collect();
         self.index.prefetch_removals(&hashes);
         hashes

@@ -96,13 +96,13 @@ const NEEDS: &[Need] = {
             command: "go version",
             probe: &["version"],
             label: "version go",
-            wanted: AtLeast("1.21"),
+            wanted: AtLeast("1.27"),
         },
         Need {
             command: "javac ",
             probe: VERSION,
             label: "javac ",
-            wanted: AtLeast("17"),
+            wanted: AtLeast("25"),
         },
         Need {
             command: "openssl ",

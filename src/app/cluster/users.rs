@@ -91,7 +91,7 @@ pub(crate) async fn save_changes(node: Arc<Node>) {
 fn save(path: &Path, users: &AgreedUsers) -> io::Result<()> {
     file::replace(
         path,
-        &postcard::to_allocvec(users).map_err(io::Error::other)?,
+        &postcard::to_vec(users).map_err(io::Error::other)?,
         FILE_MODE,
     )
 }

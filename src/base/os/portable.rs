@@ -11,12 +11,13 @@ use rustix::time::ClockId;
 use socket2::Socket;
 use sysinfo::{MemoryRefreshKind, Pid, Process, ProcessRefreshKind, ProcessesToUpdate, System};
 
-use crate::lock::{Mutex, MutexGuard};
+use crate::lock::Mutex;
 use crate::os::{CpuSeconds, OperatingSystem, count_fds};
 
 /// sysinfo's view of the machine. Each new one would take a reference to a port of the kernel, and
-/// never release it.
-static SYSTEM: LazyLock<Mutex<System>> = LazyLock::new(|| Mutex::new(System::new()));
+/// never release it. `None` on a system that sysinfo does not support.
+static SYSTEM: LazyLock<Option<Mutex<System>>> =
+    LazyLock::new(|| System::new().ok().map(Mutex::new));
 
 /// A system without the extensions of Linux.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +43,9 @@ impl OperatingSystem for Portable {
     }
 
     fn physical_bytes(&self) -> Option<u64> {
-        Some(with_memory().total_memory()).filter(|bytes| *bytes > 0)
+        let mut system = SYSTEM.as_ref()?.lock();
+        system.refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
+        Some(system.total_memory()).filter(|bytes| *bytes > 0)
     }
 
     fn memory_limit_bytes(&self) -> Option<u64> {
@@ -52,7 +55,9 @@ impl OperatingSystem for Portable {
     fn resident_bytes(&self) -> u64 {
         let own = Pid::from_u32(std::process::id());
         let only_memory = ProcessRefreshKind::nothing().without_tasks().with_memory();
-        let mut system = SYSTEM.lock();
+        let Some(mut system) = SYSTEM.as_ref().map(Mutex::lock) else {
+            return 0;
+        };
         system.refresh_processes_specifics(ProcessesToUpdate::Some(&[own]), false, only_memory);
         system.process(own).map_or(0, Process::memory)
     }
@@ -79,11 +84,4 @@ impl OperatingSystem for Portable {
     fn set_delivery_timeout(&self, _: &Socket, _: Option<Duration>) -> io::Result<()> {
         Ok(())
     }
-}
-
-/// [`SYSTEM`] with the present sizes of the memory.
-fn with_memory() -> MutexGuard<'static, System> {
-    let mut system = SYSTEM.lock();
-    system.refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
-    system
 }

@@ -74,9 +74,10 @@ pub(super) fn render(reply: &[u8], words: &[Vec<u8>]) -> Option<String> {
 
 /// The value of a field; empty if it is null or absent.
 fn text(row: &Row<'_>, field: &str) -> String {
-    let pair = row
-        .chunks_exact(2)
-        .find(|pair| contents(pair[0]) == field.as_bytes());
-    pair.map(|pair| printable(contents(pair[1])))
+    let (pairs, _) = row.as_chunks();
+    pairs
+        .iter()
+        .find(|[name, _]| contents(name) == field.as_bytes())
+        .map(|[_, value]| printable(contents(value)))
         .unwrap_or_default()
 }

@@ -17,7 +17,7 @@ use larder_cluster_rules::slot_table::SlotTable;
 
 /// Contacts lost members periodically.
 pub(crate) async fn run(node: Arc<Node>) {
-    for round in 0.. {
+    for round in 0..usize::MAX {
         tick::within(GOSSIP_SEED_PERIOD).await;
         let table = node.ownership().newest();
         let view = node.gossip().view().borrow().clone();

@@ -28,7 +28,7 @@ pub fn encode(table: &SlotTable, known: Option<FullVersion>) -> Vec<u8> {
             omitted.push(kind.clone());
         }
     }
-    postcard::to_allocvec(&(abridged, omitted)).unwrap_or_default()
+    postcard::to_vec(&(abridged, omitted)).unwrap_or_default()
 }
 
 /// Decodes and validates a whole or abridged table. `own` is the table of this node.

@@ -301,7 +301,7 @@ pub enum RpcResponse {
 
 /// Encodes a message from its header and payload.
 pub fn encode(header: &impl Serialize, payload: &[u8]) -> Vec<u8> {
-    let header = postcard::to_allocvec(header).unwrap_or_default();
+    let header = postcard::to_vec(header).unwrap_or_default();
     let mut message = Vec::with_capacity(HEADER_BYTES + header.len() + payload.len());
     message.push(MESSAGE_TAG);
     message.extend_from_slice(&(header.len() as u32).to_le_bytes());

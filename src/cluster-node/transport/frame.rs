@@ -115,7 +115,7 @@ impl PeerHello {
     pub fn encode(&self) -> Vec<u8> {
         // Encoding simple fields into memory cannot fail. An empty body would be rejected as
         // malformed.
-        postcard::to_allocvec(self).unwrap_or_default()
+        postcard::to_vec(self).unwrap_or_default()
     }
 
     /// Decodes a message body. Bytes after the known fields belong to later format levels.

@@ -707,11 +707,11 @@ fn cut_at_random(world: &mut World, rng: &mut Rng) {
     let side = rng.below(1 << count);
     let one_sided = rng.below(3) == 0;
     let on_both = rng.below(2 * count as u64) as usize;
-    for one in 0..count {
-        for other in 0..count {
+    for (one, links) in world.linked.iter_mut().enumerate().take(count) {
+        for (other, is_linked) in links.iter_mut().enumerate().take(count) {
             let same = side >> one & 1 == side >> other & 1;
             let both = one == on_both || other == on_both;
-            world.linked[one][other] = same || both || one_sided && side >> one & 1 == 1;
+            *is_linked = same || both || one_sided && side >> one & 1 == 1;
         }
     }
 }

@@ -91,7 +91,7 @@ impl Part {
 struct Request {
     scope: Scope,
     writes: bool,
-    parts: SmallVec<[Part; 1]>,
+    parts: SmallVec<Part, 1>,
 }
 
 /// See the module.

@@ -474,7 +474,7 @@ impl SlotTable {
 
     /// FNV-1a hash of the encoded table, to compare the tables of two nodes.
     pub fn digest(&self) -> u64 {
-        fnv1a(&postcard::to_allocvec(self).unwrap_or_default())
+        fnv1a(&postcard::to_vec(self).unwrap_or_default())
     }
 
     /// The highest format level that all members read, also the absent ones.

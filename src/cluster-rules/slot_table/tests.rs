@@ -549,7 +549,7 @@ property! {
                 check_unserved_slots(&table);
             }
         }
-        let encoded = postcard::to_allocvec(&table).expect("encodes");
+        let encoded = postcard::to_vec(&table).expect("encodes");
         let decoded: SlotTable = postcard::from_bytes(&encoded).expect("decodes");
         assert_eq!((decoded.digest(), &decoded), (table.digest(), &table));
     }

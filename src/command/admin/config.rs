@@ -129,8 +129,10 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let words: Vec<&[u8]> = args.from_index(2).iter().collect();
     let mut pairs: Vec<(&[u8], &[u8])> = words
-        .chunks_exact(2)
-        .map(|pair| (pair[0], pair[1]))
+        .as_chunks()
+        .0
+        .iter()
+        .map(|&[name, value]| (name, value))
         .collect();
 
     if pairs.iter().any(|(name, value)| {

@@ -284,7 +284,7 @@ fn pfdebug(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             cx.reply.integer(i64::from(converted));
         } else {
             cx.reply.array(REGISTERS);
-            for register in registers.iter() {
+            for register in &registers {
                 cx.reply.integer(i64::from(*register));
             }
         }

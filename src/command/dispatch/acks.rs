@@ -147,7 +147,7 @@ fn note_slots(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> bool {
     }
 
     // A script has not declared the key.
-    let mut slots = SmallVec::<[Slot; 4]>::new();
+    let mut slots = SmallVec::<Slot, 4>::new();
     // A command whose keys are unknown has touched none.
     let _ = key_positions::for_each_key(command.spec, args, |at, _| {
         slots.extend(args.get(at).map(|key| cx.data.key(key).slot));

@@ -74,7 +74,7 @@ pub(crate) struct ScriptHost<'h, 'a, 'p> {
     reply: Box<Reply>,
     /// Slots whose keys the script has used, ascending. A migration of such a slot waits until the
     /// script ends, so ownership is checked once per slot.
-    entered_slots: SmallVec<[Slot; 4]>,
+    entered_slots: SmallVec<Slot, 4>,
     has_written: bool,
     /// `cx.reply` and `reply` are swapped, because a command is running.
     has_swapped_replies: bool,
@@ -386,7 +386,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
     /// Checks under the locks whether this node serves the command's slots, and records them as
     /// used.
     fn enter_slots(&mut self, command: &Command, args: Args<'_>) -> bool {
-        let mut slots = SmallVec::<[Slot; 4]>::new();
+        let mut slots = SmallVec::<Slot, 4>::new();
         let shard_map = self.cx.hub.keyspace.map_of(self.cx.session.db);
         slots.extend(
             shard_map

@@ -101,7 +101,7 @@ pub struct Pipeline {
     remote_block: Option<Box<RemoteBlock>>,
     dedicated: Option<Box<DedicatedUpstream>>,
     /// Upstreams of the pending scripts.
-    script_upstreams: SmallVec<[Rc<Upstream>; 1]>,
+    script_upstreams: SmallVec<Rc<Upstream>, 1>,
     /// A wave has run on this node, which has since lost its lease or its slots. No reply may be
     /// sent.
     pub lease_expired: bool,

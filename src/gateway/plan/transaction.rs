@@ -64,7 +64,7 @@ pub(crate) struct SplitTransaction {
 /// The parts that hold the replies to one queued command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReplySource {
-    parts: SmallVec<[usize; 1]>,
+    parts: SmallVec<usize, 1>,
     merge_rule: MergeRule,
 }
 
@@ -257,7 +257,7 @@ pub(super) fn write_replies(
     for source in sources {
         // Each part gives its element also if another has failed, so that the next command finds
         // its own.
-        let mut elements = SmallVec::<[&[u8]; 1]>::new();
+        let mut elements = SmallVec::<&[u8], 1>::new();
         for &place in &source.parts {
             if let Some(Ok(rest)) = results.get_mut(place) {
                 elements.extend(take_element(rest));

@@ -174,7 +174,7 @@ fn read_share(share: &AtomicUsize) -> usize {
 /// Replaces a client's share of a sum.
 fn replace_share(sum: &AtomicUsize, share: &AtomicUsize, bytes: usize) {
     let replace = |counted| (counted != GONE && counted != bytes).then_some(bytes);
-    let Ok(before) = share.fetch_update(Ordering::Relaxed, Ordering::Relaxed, replace) else {
+    let Ok(before) = share.try_update(Ordering::Relaxed, Ordering::Relaxed, replace) else {
         return;
     };
     sum.fetch_add(

@@ -55,7 +55,7 @@ impl Clients {
         self.accepted.fetch_add(1, Ordering::Relaxed);
         let add_one = |count| (count < limit).then_some(count + 1);
         self.connected
-            .fetch_update(Ordering::AcqRel, Ordering::Relaxed, add_one)
+            .try_update(Ordering::AcqRel, Ordering::Relaxed, add_one)
             .ok()?;
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let client = Arc::new(Client::new(id, new, self.memory.messages.clone()));

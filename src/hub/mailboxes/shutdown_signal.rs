@@ -109,7 +109,7 @@ impl ShutdownSignal {
     fn change_level(&self, change: impl Fn(u8) -> Option<u8>) -> bool {
         let result = self
             .level
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, change);
+            .try_update(Ordering::AcqRel, Ordering::Acquire, change);
         self.changed.notify_waiters();
         result.is_ok()
     }

@@ -47,7 +47,7 @@ impl Report {
     /// The report as it travels between nodes.
     pub fn encode(&self) -> Vec<u8> {
         // Encoding simple fields into memory cannot fail.
-        postcard::to_allocvec(self).unwrap_or_default()
+        postcard::to_vec(self).unwrap_or_default()
     }
 
     /// Reads the result of [`Self::encode`]; `None` if it is malformed.

@@ -92,7 +92,7 @@ struct Queue {
 /// after a panic.
 struct Places<'a> {
     queues: &'a [Queue],
-    taken: SmallVec<[(usize, u64); 1]>,
+    taken: SmallVec<(usize, u64), 1>,
 }
 
 impl Places<'_> {

@@ -61,11 +61,11 @@ fn publish(pubsub: &PubSub, config: &ConfigStore, now: UnixTime, change: &Keyspa
     ] {
         if enabled & bit != 0 {
             let channel_of = |db: usize| {
-                let mut channel: SmallVec<[u8; 128]> = SmallVec::new();
-                channel.extend_from_slice(prefix);
-                channel.extend_from_slice(IntegerText::new().format(db as i64));
-                channel.extend_from_slice(b"__:");
-                channel.extend_from_slice(name);
+                let mut channel: SmallVec<u8, 128> = SmallVec::new();
+                channel.extend_from_slice_copy(prefix);
+                channel.extend_from_slice_copy(IntegerText::new().format(db as i64));
+                channel.extend_from_slice_copy(b"__:");
+                channel.extend_from_slice_copy(name);
                 channel
             };
 

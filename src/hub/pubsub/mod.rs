@@ -187,7 +187,7 @@ impl PubSub {
             );
         }
         if self.patterns.any() {
-            let mut matching: SmallVec<[Arc<SubscriberSet>; 8]> = SmallVec::new();
+            let mut matching: SmallVec<Arc<SubscriberSet>, 8> = SmallVec::new();
             self.patterns.collect_matching(channel, &mut matching);
             let is_shared = matching.len() > 1 && message.len() >= SHARED_REPLY_MIN;
             let payload = is_shared.then(|| encode_bulk(message));
@@ -238,7 +238,7 @@ impl PubSub {
     ) -> usize {
         let mut receivers = 0;
         let mut direct_wakes = WAKE_DIRECT_MAX;
-        let mut batches: SmallVec<[Vec<Arc<Client>>; 8]> = SmallVec::new();
+        let mut batches: SmallVec<Vec<Arc<Client>>, 8> = SmallVec::new();
         set.for_each_member(|client| {
             match is_receiver(client).then(|| client.push_message(message, limit, now)) {
                 None | Some(PushOutcome::Disconnected | PushOutcome::LimitExceeded) => {}

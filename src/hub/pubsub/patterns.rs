@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use smallvec::{Array, SmallVec};
+use smallvec::SmallVec;
 
 use crate::pubsub::channels::{SubscriberSet, SubscriptionTable};
 use larder_base::glob;
@@ -74,10 +74,10 @@ impl Patterns {
     }
 
     /// Appends the patterns that match a channel.
-    pub(crate) fn collect_matching<A: Array<Item = Arc<SubscriberSet>>>(
+    pub(crate) fn collect_matching<const INLINE: usize>(
         &self,
         channel: &[u8],
-        into: &mut SmallVec<A>,
+        into: &mut SmallVec<Arc<SubscriberSet>, INLINE>,
     ) {
         let index = self.index.read();
         for &length in index

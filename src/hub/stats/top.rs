@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 const WAYS: usize = 4;
 
 /// A key or prefix. Most need no allocation.
-pub type Name = SmallVec<[u8; 64]>;
+pub type Name = SmallVec<u8, 64>;
 
 /// A name in a database, with further numbers about it.
 #[derive(Clone, Debug, Default)]
@@ -58,7 +58,7 @@ impl<T: Clone + Default> TopNames<T> {
             let inherited = bucket[rarest].upper_bound();
             bucket[rarest] = Counted {
                 db,
-                name: Name::from_slice(name),
+                name: Name::from(name),
                 count: 0,
                 inherited,
                 details: T::default(),

@@ -254,7 +254,7 @@ pub fn prefix_of(key: &[u8]) -> Name {
         .split(|&byte| byte == b':')
         .take(PREFIX_PARTS_MAX)
     {
-        prefix.extend_from_slice(if is_identifier(part) { b"*" } else { part });
+        prefix.extend_from_slice_copy(if is_identifier(part) { b"*" } else { part });
         prefix.push(b':');
     }
     prefix

@@ -150,7 +150,7 @@ mod tests {
         let cover = prefixes.cover(flag::GATEWAY);
         assert_eq!(
             cover,
-            ["ab", "b", "ca", "cb"].map(|prefix| prefix.as_bytes().into())
+            ["ab", "b", "ca", "cb"].map(|prefix| Box::<[u8]>::from(prefix.as_bytes()))
         );
     }
 

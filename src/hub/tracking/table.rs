@@ -67,7 +67,7 @@ impl KeyName {
 /// A chunk of entries; removed ones can be dropped on another thread.
 pub(crate) type EntryChunk = Box<[TrackedKey]>;
 /// Tracking ids of clients.
-pub(crate) type Readers = SmallVec<[u32; 2]>;
+pub(crate) type Readers = SmallVec<u32, 2>;
 
 /// Further readers, in ascending order. Boxed, since few keys have any.
 #[derive(Debug)]

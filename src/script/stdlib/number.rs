@@ -64,7 +64,7 @@ fn read_decimal(text: &[u8]) -> Option<(f64, usize)> {
     if digits == 0 {
         return None;
     }
-    end += exponent_length(text, end, [b'e', b'E']);
+    end += exponent_length(text, end, *b"eE");
     let text = std::str::from_utf8(text.get(..end)?).ok()?;
     Some((text.parse().ok()?, end))
 }
@@ -88,7 +88,7 @@ fn read_hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
         .or_else(|| text.strip_prefix(b"0X"))
         .and_then(read_hex_digits)?;
     let end = 2 + digits.length;
-    let length = exponent_length(text, end, [b'p', b'P']);
+    let length = exponent_length(text, end, *b"pP");
     let exponent = if length > 0 {
         clamped_integer(text.get(end + 1..end + length)?)
     } else {

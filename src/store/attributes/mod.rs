@@ -63,7 +63,7 @@ pub struct Attributes<'a>(&'a [u8]);
 
 /// Attributes with their own copy of the bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AttributesBuf(SmallVec<[u8; 64]>);
+pub struct AttributesBuf(SmallVec<u8, 64>);
 
 /// The parts of encoded attributes.
 #[derive(Default)]
@@ -160,20 +160,22 @@ impl AttributesBuf {
         cost_ms: u16,
         tags: impl Iterator<Item = CacheTag<'a>>,
     ) -> Self {
-        let mut encoded = Self(SmallVec::from_slice(&[0]));
+        let mut encoded = Self(SmallVec::inline([0]));
         if cost_ms > 0 {
             encoded.0[0] |= HAS_COST;
-            encoded.0.extend_from_slice(&cost_ms.to_le_bytes());
+            encoded.0.extend_from_slice_copy(&cost_ms.to_le_bytes());
         }
         if stale_seconds > 0 {
             encoded.0[0] |= HAS_WINDOW;
-            encoded.0.extend_from_slice(&stale_seconds.to_le_bytes());
+            encoded
+                .0
+                .extend_from_slice_copy(&stale_seconds.to_le_bytes());
         }
         for (number, tag) in tags.enumerate() {
             assert!(number < TAGS_MAX, "a command checks the number of tags");
             if !encoded.as_attributes().tags().any(|earlier| earlier == tag) {
                 encoded.0.push(tag.0.len() as u8);
-                encoded.0.extend_from_slice(tag.0);
+                encoded.0.extend_from_slice_copy(tag.0);
             }
         }
         if encoded.0.len() == 1 {
@@ -197,7 +199,7 @@ impl AttributesBuf {
         let flags = self.0[0];
         if flags & HAS_WINDOW == 0 {
             self.0[0] |= HAS_WINDOW;
-            self.0.insert_from_slice(
+            self.0.insert_from_slice_copy(
                 if flags & HAS_COST == 0 {
                     1
                 } else {
@@ -218,7 +220,7 @@ impl AttributesBuf {
 
 impl From<Attributes<'_>> for AttributesBuf {
     fn from(attributes: Attributes<'_>) -> Self {
-        Self(SmallVec::from_slice(attributes.0))
+        Self(SmallVec::from(attributes.0))
     }
 }
 

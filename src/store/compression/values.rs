@@ -50,7 +50,7 @@ pub(crate) struct Head {
 
 impl Head {
     #[inline]
-    pub(crate) fn encode(self) -> SmallVec<[u8; HEAD_BYTES_MAX]> {
+    pub(crate) fn encode(self) -> SmallVec<u8, HEAD_BYTES_MAX> {
         let is_long = self.plain_bytes > BLOCK_BYTES_MAX;
         let flag = |is_set: bool, bit: u32| if is_set { bit } else { 0 };
         let bits = (self.plain_bytes & BLOCK_BYTES_MAX) as u32
@@ -61,7 +61,7 @@ impl Head {
 
         let mut head = bits.to_le_bytes();
         head[BLOCK_HEADER_BYTES] = (self.plain_bytes >> LENGTH_BITS) as u8;
-        SmallVec::from_buf_and_len(head, BLOCK_HEADER_BYTES + usize::from(is_long))
+        SmallVec::inline_with_length(head, BLOCK_HEADER_BYTES + usize::from(is_long))
     }
 
     /// Returns the head of an entry's payload, and the rest.

@@ -155,8 +155,8 @@ impl Db {
         put: &Put<'_>,
         value: &DetachedValue<'_>,
     ) -> Result<(), ArenaFull> {
-        let mut payload = SmallVec::<[u8; 256]>::from_slice(&value.head.encode());
-        payload.extend_from_slice(value.content);
+        let mut payload = SmallVec::<u8, 256>::from(value.head.encode().as_slice());
+        payload.extend_from_slice_copy(value.content);
         let share = self
             .table
             .compressed_values
@@ -211,7 +211,7 @@ impl Db {
         handle: Handle,
         store: impl FnOnce(&mut Self, Put<'_>) -> Result<(), ArenaFull>,
     ) -> Result<(), ArenaFull> {
-        let name = SmallVec::<[u8; INLINE_KEY_MAX + 1]>::from_slice(self.table.key(handle));
+        let name = SmallVec::<u8, { INLINE_KEY_MAX + 1 }>::from(self.table.key(handle));
         let kept = MetadataBuf::from(self.table.metadata(handle));
 
         let key = self.table.shard_map.key(&name);

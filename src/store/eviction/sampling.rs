@@ -34,11 +34,11 @@ pub(super) struct DrawnEntry {
 }
 
 /// The samples for one victim. They come from several databases only if the first has too few keys.
-pub(super) type Samples = SmallVec<[DrawnEntry; 2 * SAMPLES_PER_VICTIM]>;
+pub(super) type Samples = SmallVec<DrawnEntry, { 2 * SAMPLES_PER_VICTIM }>;
 
 /// The samples that expire first, in that order.
 #[derive(Debug, Default)]
-pub(super) struct Pool(SmallVec<[DrawnEntry; POOL_MAX + 2 * SAMPLES_PER_VICTIM]>);
+pub(super) struct Pool(SmallVec<DrawnEntry, { POOL_MAX + 2 * SAMPLES_PER_VICTIM }>);
 
 impl Pool {
     /// Adds new samples, and takes the first one from a shard that `is_searched` accepts.

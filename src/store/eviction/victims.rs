@@ -76,7 +76,7 @@ struct Taken {
     bytes: usize,
 }
 
-type Batch = SmallVec<[Taken; VICTIMS_PER_BATCH]>;
+type Batch = SmallVec<Taken, VICTIMS_PER_BATCH>;
 
 /// Evicts from a database.
 #[derive(Debug)]
@@ -151,7 +151,7 @@ impl<'a> Evictor<'a> {
         } = &mut *self.db;
         let may_keep = eviction.policy.is_lfu() && !slice.is_urgent;
         let earlier_victims = victims.len();
-        let mut kept = SmallVec::<[(Taken, u8); BLOCK_CELLS]>::new();
+        let mut kept = SmallVec::<(Taken, u8), BLOCK_CELLS>::new();
 
         eviction.visit(table, queue, |handle| {
             if !slice.is_open() || victims.len() == VICTIMS_PER_BATCH {

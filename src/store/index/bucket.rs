@@ -198,9 +198,9 @@ impl Bucket {
             let handles = 4 * self.len();
             let old = arena.cell(self.handle);
             let from = head_of(old);
-            let mut copied: SmallVec<[u8; 1024]> = SmallVec::from_slice(&old[from..from + tags]);
+            let mut copied: SmallVec<u8, 1024> = SmallVec::from(&old[from..from + tags]);
             let from = from + 2 * capacity_of(old);
-            copied.extend_from_slice(&old[from..from + handles]);
+            copied.extend_from_slice_copy(&old[from..from + handles]);
 
             let new = arena.cell_mut(resized.handle);
             let to = head_of(new);

@@ -232,7 +232,7 @@ struct DictionaryUse {
 #[derive(Clone, Debug, Default)]
 struct CompressionState {
     /// There are several only while a sweep replaces an older dictionary.
-    uses: SmallVec<[DictionaryUse; 1]>,
+    uses: SmallVec<DictionaryUse, 1>,
     totals: CompressedTotals,
     position: u64,
 }

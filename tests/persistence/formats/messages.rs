@@ -55,7 +55,7 @@ fn encode_all<T: Deserialize<'static>>(encode: impl Fn(&T) -> Vec<u8>) -> Vec<Ve
 
 /// Checks a type that is sent or saved as bare postcard.
 fn check_postcard<T: Serialize + DeserializeOwned>(name: &str) {
-    let written = encode_all(|value: &T| postcard::to_allocvec(value).expect("bytes"));
+    let written = encode_all(|value: &T| postcard::to_vec(value).expect("bytes"));
     check_messages(name, &written, |bytes| {
         meaning(&postcard::from_bytes::<T>(bytes).ok()?)
     });

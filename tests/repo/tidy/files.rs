@@ -24,6 +24,7 @@ const TOP_LEVEL: &[&str] = &[
     ".dockerignore",
     ".github",
     ".gitignore",
+    ".python-version",
     "Cargo.lock",
     "Cargo.toml",
     "LICENSE",

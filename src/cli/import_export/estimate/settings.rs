@@ -35,9 +35,9 @@ pub(super) fn read(servers: &[ServerTarget]) -> anyhow::Result<Vec<SourceSetting
         else {
             bail!("invalid reply to CONFIG GET");
         };
-        for pair in words.chunks_exact(2) {
+        for [name, value] in words.as_chunks().0 {
             // An empty value means that the parameter is not set.
-            if let (Some(name), Some(value)) = (text_of(&pair[0]), text_of(&pair[1]))
+            if let (Some(name), Some(value)) = (text_of(name), text_of(value))
                 && !value.is_empty()
             {
                 settings.push(SourceSetting { name, value });

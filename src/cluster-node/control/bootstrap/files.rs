@@ -40,7 +40,7 @@ pub(crate) fn save_promise(
     dir: Option<&Path>,
     promise: PersistedState,
 ) -> Result<(), BootstrapFileError> {
-    let bytes = postcard::to_allocvec(&promise).map_err(io::Error::other);
+    let bytes = postcard::to_vec(&promise).map_err(io::Error::other);
     write_file(dir, PROMISE_FILE, bytes)
 }
 

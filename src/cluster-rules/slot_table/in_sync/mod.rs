@@ -622,7 +622,7 @@ mod tests {
         let mut table = new_cluster(32, 1);
         table.version = TableVersion(1 << 20);
         settle(&mut table);
-        let encoded = postcard::to_allocvec(&table).expect("encodes");
+        let encoded = postcard::to_vec(&table).expect("encodes");
         assert!(table.ranges.len() <= 1024, "{} ranges", table.ranges.len());
         assert!(encoded.len() < 20_000, "{} bytes", encoded.len());
         assert_eq!(

@@ -105,7 +105,7 @@ impl<'a> LinkMessage<'a> {
     /// Appends the message as a request.
     pub fn encode_into(&self, bytes: &mut Vec<u8>) {
         // Encoding simple fields into memory cannot fail.
-        let fields = postcard::to_allocvec(self).unwrap_or_default();
+        let fields = postcard::to_vec(self).unwrap_or_default();
         OwnedArgs::from_slices(&[MESSAGE_NAME, &fields])
             .as_args()
             .encode_into(bytes);
@@ -166,7 +166,7 @@ impl Refusal {
     /// Writes the refusal as a reply.
     pub fn write(self, reply: &mut Reply) {
         // Encoding simple fields into memory cannot fail.
-        let fields = postcard::to_allocvec(&self).unwrap_or_default();
+        let fields = postcard::to_vec(&self).unwrap_or_default();
         reply.raw(&[REFUSAL_TYPE]);
         reply.raw(format!("{}\r\n", fields.len()).as_bytes());
         reply.raw(&fields);

@@ -227,11 +227,8 @@ fn find_bit(bytes: &[u8], from: u64, to: u64, bit: bool) -> Option<u64> {
 fn leading_run(bytes: &[u8], byte: u8) -> usize {
     const WIDTH: usize = 32;
     let wide = [byte; WIDTH];
-    let skipped = bytes
-        .chunks_exact(WIDTH)
-        .take_while(|chunk| *chunk == wide)
-        .count()
-        * WIDTH;
+    let (chunks, _) = bytes.as_chunks();
+    let skipped = chunks.iter().take_while(|chunk| **chunk == wide).count() * WIDTH;
     skipped
         + bytes[skipped..]
             .iter()

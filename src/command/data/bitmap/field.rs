@@ -272,7 +272,7 @@ impl FieldOperation {
     }
 }
 
-type FieldOperations = SmallVec<[FieldOperation; OPERATIONS_INLINE]>;
+type FieldOperations = SmallVec<FieldOperation, OPERATIONS_INLINE>;
 
 fn parse_operations(cx: &mut Cx<'_>, words: Args<'_>) -> Result<FieldOperations, Error> {
     let mut operations = FieldOperations::new();

@@ -65,7 +65,7 @@ fn geoadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if places.is_empty() || !places.len().is_multiple_of(3) || options.nx && options.xx {
         return Err(Error::Syntax);
     }
-    let mut members: SmallVec<[(f64, &[u8]); 8]> = SmallVec::new();
+    let mut members: SmallVec<(f64, &[u8]), 8> = SmallVec::new();
     for at in (0..places.len()).step_by(3) {
         let place = parse_point(&places[at], &places[at + 1])?;
         members.push((

@@ -7,6 +7,8 @@
 //! - `1`: the expiration was set or removed.
 //! - `2`: the time is in the past, so the field was deleted.
 
+use std::iter::repeat_n;
+
 use smallvec::SmallVec;
 
 use crate::core::context::Cx;
@@ -88,7 +90,7 @@ const fn setter(name: &'static str, handler: Handler) -> SpecBuilder {
         .reply(Schema::Array(&Schema::Integer))
 }
 
-type FieldResults = SmallVec<[i64; 16]>;
+type FieldResults = SmallVec<i64, 16>;
 
 const NO_FIELD: i64 = -2;
 const NO_EXPIRY: i64 = -1;
@@ -133,7 +135,8 @@ fn set_fields_expiry(
         EditOutcome::changed_if(changed, results)
     })?;
     let Some((results, key_outcome)) = edited else {
-        write_results(cx, &FieldResults::from_elem(NO_FIELD, fields.len()));
+        let results: FieldResults = repeat_n(NO_FIELD, fields.len()).collect();
+        write_results(cx, &results);
         return Ok(());
     };
     let count = |wanted: i64| results.iter().filter(|&&result| result == wanted).count() as u64;
@@ -212,7 +215,8 @@ fn hpersist(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         EditOutcome::changed_if(results.contains(&EXPIRY_CHANGED), results)
     })?;
     let Some((results, key_outcome)) = edited else {
-        write_results(cx, &FieldResults::from_elem(NO_FIELD, fields.len()));
+        let results: FieldResults = repeat_n(NO_FIELD, fields.len()).collect();
+        write_results(cx, &results);
         return Ok(());
     };
     if results.contains(&EXPIRY_CHANGED) {

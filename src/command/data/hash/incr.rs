@@ -61,8 +61,8 @@ fn update_number<R>(
     let now_ms = cx.data.now_ms();
     let field = &args[2];
     let edited = edit_hash(cx, &key, CreateMissing::Yes, |hash, thresholds| {
-        let mut changed: smallvec::SmallVec<[u8; 32]> = smallvec::SmallVec::new();
-        let mut keep = |text: &[u8]| changed.extend_from_slice(text);
+        let mut changed: smallvec::SmallVec<u8, 32> = smallvec::SmallVec::new();
+        let mut keep = |text: &[u8]| changed.extend_from_slice_copy(text);
         let result = match hash.as_ref().get(field, now_ms) {
             Some(present) => present.with_bytes(|present| sum(Some(present), &mut keep)),
             None => sum(None, &mut keep),

@@ -111,7 +111,7 @@ fn brpop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 /// The keys of a blocking request, mostly a single one.
-type KeyNames<'a> = SmallVec<[&'a [u8]; 4]>;
+type KeyNames<'a> = SmallVec<&'a [u8], 4>;
 
 fn pop_or_block(cx: &mut Cx<'_>, args: Args<'_>, end: ListEnd) -> Result<(), Error> {
     let last = args.len() - 1;

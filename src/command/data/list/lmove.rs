@@ -71,7 +71,7 @@ fn rpoplpush(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-type ElementBuf = SmallVec<[u8; ELEMENT_INLINE_BYTES]>;
+type ElementBuf = SmallVec<u8, ELEMENT_INLINE_BYTES>;
 
 /// Moves an element from the list `args[1]` to the list `args[2]` and replies with it. Returns
 /// false without an element.
@@ -125,5 +125,5 @@ fn copy_end_element(
         ListEnd::Left => list.iter().next(),
         ListEnd::Right => list.iter().next_back(),
     };
-    Ok(element.map(|element| element.with_bytes(ElementBuf::from_slice)))
+    Ok(element.map(|element| element.with_bytes(|bytes| ElementBuf::from(bytes))))
 }

@@ -101,9 +101,9 @@ const fn storing(name: &'static str, handler: Handler) -> SpecBuilder {
 /// Sets of a request that need no allocation.
 const SETS_INLINE: usize = 8;
 
-type SetKeys<'k> = SmallVec<[Key<'k>; SETS_INLINE]>;
+type SetKeys<'k> = SmallVec<Key<'k>, SETS_INLINE>;
 /// The sets of a request in its order, `None` for a missing key.
-type SetRefs<'a> = SmallVec<[Option<SetRef<'a>>; SETS_INLINE]>;
+type SetRefs<'a> = SmallVec<Option<SetRef<'a>>, SETS_INLINE>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SetOperation {
@@ -133,7 +133,7 @@ fn peek_sets<'a>(data: &'a Data<'_>, keys: &[Key<'_>]) -> Result<SetRefs<'a>, Er
 
 /// Passes the members of the intersection to `emit`, until it returns false.
 fn intersect<'a>(sets: &SetRefs<'a>, mut emit: impl FnMut(Element<'a>) -> bool) {
-    let mut all: SmallVec<[SetRef<'a>; SETS_INLINE]> = SmallVec::new();
+    let mut all: SmallVec<SetRef<'a>, SETS_INLINE> = SmallVec::new();
     for set in sets {
         let Some(set) = set else { return };
         all.push(*set);

@@ -125,7 +125,7 @@ fn pop(
             }
 
             // The set chooses a member only as it removes it, so the members are kept for an undo.
-            let mut members: SmallVec<[SmallBytes; 1]> = SmallVec::new();
+            let mut members: SmallVec<SmallBytes, 1> = SmallVec::new();
             for _ in 0..popped {
                 set.pop(rng, |member| {
                     write_element(reply, member);

@@ -156,7 +156,7 @@ struct SortOptions<'a> {
     /// BY without `*`: the elements stay in the order of the value.
     as_stored: bool,
     /// The patterns whose values are returned instead of each element.
-    gets: SmallVec<[SortPattern<'a>; 4]>,
+    gets: SmallVec<SortPattern<'a>, 4>,
     store: Option<&'a [u8]>,
 }
 

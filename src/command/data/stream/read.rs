@@ -280,7 +280,7 @@ fn xread(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = parse_options(cx, args, false)?;
 
     // The IDs after which each stream is read.
-    let mut after_ids: SmallVec<[StreamId; 8]> = SmallVec::new();
+    let mut after_ids: SmallVec<StreamId, 8> = SmallVec::new();
     for at in 0..options.streams {
         let key = cx.data.key(&args[options.keys_at + at]);
         let log = cx.data.get_value::<BoxedStream>(&key)?.map(Stream::entries);
@@ -349,7 +349,7 @@ fn block_or_null(
         return Ok(());
     };
 
-    let keys: SmallVec<[&[u8]; 8]> = args
+    let keys: SmallVec<&[u8], 8> = args
         .from_index(options.keys_at)
         .iter()
         .take(options.streams)
@@ -391,7 +391,7 @@ fn xreadgroup(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let consumer = &args[group_at + 1];
 
     // A read changes its group, so all streams and IDs are checked before the first one is read.
-    let mut after_ids: SmallVec<[Option<StreamId>; 8]> = SmallVec::new();
+    let mut after_ids: SmallVec<Option<StreamId>, 8> = SmallVec::new();
     for at in 0..options.streams {
         let key = cx.data.key(&args[options.keys_at + at]);
         let stream = cx.data.get_value::<BoxedStream>(&key)?;

@@ -119,7 +119,7 @@ fn add(cx: &mut Cx<'_>, args: Args<'_>, preset: AddOptions) -> Result<(), Error>
         .iter()
         .step_by(2)
         .map(|text| parse_number(text).ok_or(Error::NotAFloat));
-    let scores = scores.collect::<Result<SmallVec<[f64; 8]>, Error>>()?;
+    let scores = scores.collect::<Result<SmallVec<f64, 8>, Error>>()?;
 
     let members = pairs.iter().skip(1).step_by(2);
     let outcome = add_members(cx, &args[1], scores.iter().copied().zip(members), options)?;

@@ -186,5 +186,5 @@ fn encode(library: &Library) -> Arc<[u8]> {
         functions: library.functions.clone(),
     };
     // Encoding into a vector cannot fail.
-    postcard::to_allocvec(&stored).unwrap_or_default().into()
+    postcard::to_vec(&stored).unwrap_or_default().into()
 }

@@ -129,8 +129,8 @@ fn keep_words(part: &[u8], shape: &mut Name) {
             && !is_hex(run)
             && !run.windows(2).any(is_change);
         if is_word {
-            shape.extend_from_slice(run);
-            shape.extend_from_slice(separator);
+            shape.extend_from_slice_copy(run);
+            shape.extend_from_slice_copy(separator);
         } else {
             push_star(shape);
         }
@@ -147,7 +147,7 @@ fn fold_numbers(part: &[u8], shape: &mut Name) {
                 shape.push(byte);
             }
         }
-        shape.extend_from_slice(separator);
+        shape.extend_from_slice_copy(separator);
     }
 }
 

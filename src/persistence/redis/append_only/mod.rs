@@ -163,9 +163,11 @@ impl Files {
                 let words: Vec<&str> = line.split_whitespace().collect();
                 let value = |key: &str| {
                     words
-                        .chunks_exact(2)
-                        .find(|pair| pair[0] == key)
-                        .map(|pair| pair[1])
+                        .as_chunks()
+                        .0
+                        .iter()
+                        .find(|[name, _]| *name == key)
+                        .map(|&[_, value]| value)
                 };
                 if value("type") == Some(kind) {
                     parts.extend(value("file").map(|name| self.log.join(name)));

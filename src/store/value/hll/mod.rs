@@ -236,11 +236,11 @@ fn set(registers: &mut [u8], index: usize, value: u8) {
 
 /// Visits all dense registers in order. Four of them take three bytes.
 fn for_each_dense(bytes: &[u8], mut visit: impl FnMut(usize, u8)) {
-    let groups = bytes
+    let (groups, _) = bytes
         .get(HEADER_BYTES..)
         .unwrap_or_default()
-        .chunks_exact(3);
-    for (number, group) in groups.enumerate() {
+        .as_chunks::<3>();
+    for (number, group) in groups.iter().enumerate() {
         let all = u32::from_le_bytes([group[0], group[1], group[2], 0]);
         for at in 0..4 {
             visit(
@@ -316,13 +316,12 @@ fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
     const M: u64 = 0xc6a4_a793_5bd1_e995;
     const R: u32 = 47;
     let mut hash = seed ^ (bytes.len() as u64).wrapping_mul(M);
-    let mut words = bytes.chunks_exact(8);
-    for word in words.by_ref() {
-        let mut word = u64::from_le_bytes(word.try_into().unwrap_or_default()).wrapping_mul(M);
+    let (words, rest) = bytes.as_chunks();
+    for &word in words {
+        let mut word = u64::from_le_bytes(word).wrapping_mul(M);
         word ^= word >> R;
         hash = (hash ^ word.wrapping_mul(M)).wrapping_mul(M);
     }
-    let rest = words.remainder();
     if !rest.is_empty() {
         let mut last = [0; 8];
         last[..rest.len()].copy_from_slice(rest);

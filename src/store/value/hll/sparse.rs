@@ -149,7 +149,7 @@ pub fn raise(
     }
 
     // Up to three runs replace this one, with five bytes together.
-    let mut runs = SmallVec::<[u8; 5]>::new();
+    let mut runs = SmallVec::<u8, 5>::new();
     push_run(&mut runs, run.value, index - first);
     push_run(&mut runs, value, 1);
     push_run(&mut runs, run.value, first + run.length - 1 - index);
