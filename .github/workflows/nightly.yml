@@ -23,6 +23,19 @@ jobs:
         with:
           # tests/last-release needs the tags.
           fetch-depth: 0
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.27"
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo apt-get update && sudo apt-get install -y debian-archive-keyring
       # Tests with network namespaces and containers need root.

@@ -19,6 +19,12 @@ jobs:
         with:
           # A test compares the samples of the formats with those of the last release's tag.
           fetch-depth: 0
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo apt-get update && sudo apt-get install -y debian-archive-keyring
       # Tests with network namespaces and containers need root.

@@ -12,7 +12,7 @@ import venv
 import sites
 from sites import HERE, INSTALLED
 
-PACKAGES = "default-jdk-headless haproxy maven php-cli php-intl php-mbstring php-redis php-sqlite3 php-xml ruby-sidekiq"
+PACKAGES = "haproxy php-cli php-intl php-mbstring php-redis php-sqlite3 php-xml ruby-sidekiq"
 PROGRAMS = ["haproxy", "javac", "mvn", "php", "sidekiq"]
 PHP_EXTENSIONS = ["intl", "mbstring", "pdo_sqlite", "redis", "xml"]
 # These applications need nothing but the Python libraries.
@@ -50,7 +50,7 @@ def has_packages():
 
 def install(only_python=False):
     if not only_python and not has_packages():
-        sys.exit(f"Some programs are missing. Install them with: apt-get install {PACKAGES}")
+        sys.exit(f"Some programs are missing. Install Java 25 and Maven 3.10, and run: apt-get install {PACKAGES}")
     print("== installing the applications", file=sys.stderr)
     shutil.rmtree(INSTALLED, ignore_errors=True)
     venv.create(INSTALLED / "venv", with_pip=True)
