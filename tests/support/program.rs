@@ -47,23 +47,14 @@ pub fn with_library(name: &str, dir: &Path) -> String {
 
 /// Cargo's folder for the files that tests keep between runs, by default `target/tmp`.
 pub fn kept_files() -> PathBuf {
-    profile_folder().with_file_name("tmp")
+    let program = PathBuf::from(built_by_cargo());
+    let profile_folder = program.parent().expect("a folder such as target/debug");
+    profile_folder.with_file_name("tmp")
 }
 
 fn built_by_cargo() -> String {
-    // Cargo builds only the program of the test's own package. The other one may be outdated.
-    let name = match env::var("CARGO_PKG_NAME").as_deref() {
-        Ok("larder-system-tests") => "larder-under-test",
-        _ => "larder",
-    };
-    profile_folder().join(name).display().to_string()
-}
-
-/// The folder with the programs, such as `target/debug`. The tests are in its subfolder `deps`.
-fn profile_folder() -> PathBuf {
-    let test = env::current_exe().expect("the path of this test program");
-    test.ancestors()
-        .nth(2)
-        .expect("cargo has built this test program")
-        .to_owned()
+    // Cargo names only the program of the test's own package. The other one may be outdated.
+    env::var("CARGO_BIN_EXE_larder")
+        .or_else(|_| env::var("CARGO_BIN_EXE_larder-under-test"))
+        .expect("cargo test or cargo nextest has started this test")
 }
