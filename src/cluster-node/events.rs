@@ -48,6 +48,10 @@ pub(crate) async fn follow_tables(node: Arc<Node>) {
             for event in changes(&node, &mut slots, &keys, &before, &table) {
                 node.hub().events.record(event);
             }
+
+            if table.member(node.id()).is_some() && !table.lists(node.process()) {
+                losses.note_restart();
+            }
             for (version, lost) in
                 losses.losses(&before, &table, known_version(&node, &before, &table))
             {

@@ -37,6 +37,12 @@ pub struct LossWatch {
 }
 
 impl LossWatch {
+    /// Notes that an earlier process of this node was a member. That one may have served the first
+    /// placement, which this one may never see. So all slots that start empty are now a loss.
+    pub fn note_restart(&mut self) {
+        self.first_epoch = Some(TableVersion::FIRST);
+    }
+
     /// The used slots that have started empty after the version `since`, by the version that has
     /// caused it.
     pub fn losses(
@@ -129,6 +135,26 @@ mod tests {
             LossWatch::default()
                 .losses(&first, &second, first.version)
                 .is_empty()
+        );
+    }
+
+    #[test]
+    fn a_restarted_node_finds_a_total_loss_without_the_table_before_it() {
+        let mut table = new_cluster(1, 0);
+        let placed_at = table.version;
+        table.version = placed_at.next();
+        for range in &mut table.ranges {
+            range.epoch = table.version;
+        }
+
+        let losses = |mut watch: LossWatch| watch.losses(&SlotTable::default(), &table, placed_at);
+        let lost = table.owned_slots(member(0).id).hash_part();
+        let mut restarted = LossWatch::default();
+        restarted.note_restart();
+        assert!(losses(restarted).into_values().eq([lost]));
+        assert!(
+            losses(LossWatch::default()).is_empty(),
+            "to a new node, it is the first placement"
         );
     }
 }
