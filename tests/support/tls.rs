@@ -29,7 +29,7 @@ impl Authority {
         let files = ["ca", "cert", "key"].map(|name| dir.path().join(name).display().to_string());
         let authority = Self { dir, files };
         authority.openssl(&format!(
-            "req -x509 {NEW_KEY} -subj /CN=authority -keyout ca.key -out ca"
+            "req -x509 {NEW_KEY} -subj /CN=authority -addext keyUsage=keyCertSign -keyout ca.key -out ca"
         ));
         let issued = authority.issue("first", "node", 30);
         for (from, to) in issued.iter().zip(&authority.files[1..]) {

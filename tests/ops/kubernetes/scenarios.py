@@ -206,7 +206,7 @@ def secured():
     """TLS, users and rules, and nodes that are too full to take the keys of another one."""
     with tempfile.TemporaryDirectory() as folder:
         new = f"openssl req -x509 -newkey rsa:2048 -nodes -days 1 -out {folder}/{{0}}.crt -keyout {folder}/{{0}}.key"
-        run(*new.format("ca").split(), "-subj", "/CN=authority")
+        run(*new.format("ca").split(), "-subj", "/CN=authority", "-addext", "keyUsage=keyCertSign")
         signed = f"-CA {folder}/ca.crt -CAkey {folder}/ca.key -addext basicConstraints=CA:FALSE"
         run(*new.format("tls").split(), "-subj", "/CN=larder", *signed.split())
         files = [f"--from-file={folder}/{name}" for name in ["ca.crt", "tls.crt", "tls.key"]]
