@@ -49,6 +49,7 @@ pub(crate) async fn follow_tables(node: Arc<Node>) {
                 node.hub().events.record(event);
             }
 
+            // Until a restarted node has joined again, the table lists its earlier process.
             if table.member(node.id()).is_some() && !table.lists(node.process()) {
                 losses.note_restart();
             }

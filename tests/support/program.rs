@@ -53,7 +53,7 @@ pub fn kept_files() -> PathBuf {
 }
 
 fn built_by_cargo() -> String {
-    // Cargo names only the program of the test's own package. The other one may be outdated.
+    // Two packages build the server. Cargo sets the variable only for that of the running test.
     env::var("CARGO_BIN_EXE_larder")
         .or_else(|_| env::var("CARGO_BIN_EXE_larder-under-test"))
         .expect("cargo test or cargo nextest has started this test")

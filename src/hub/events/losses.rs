@@ -37,8 +37,8 @@ pub struct LossWatch {
 }
 
 impl LossWatch {
-    /// Notes that an earlier process of this node was a member. That one may have served the first
-    /// placement, which this one may never see. So all slots that start empty are now a loss.
+    /// Notes that this node has restarted. It may have served keys by a table that it does not see
+    /// again. So from now on, a slot that starts empty is a loss, and never the first placement.
     pub fn note_restart(&mut self) {
         self.first_epoch = Some(TableVersion::FIRST);
     }
