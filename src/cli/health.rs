@@ -13,7 +13,7 @@ use crate::target::{require_larder, with_address};
 use larder_base::sort::ColdSort;
 use larder_base::text::{counted, duration, time_of_day};
 use larder_cluster_rules::health::{Health, HealthStatus};
-use larder_cluster_rules::removal_forecast::Shortfall;
+use larder_cluster_rules::node_removal::Shortfall;
 use larder_hub::overview::model::{Condition, NodeRow, Overview};
 use larder_redis_client::connection::{Fields, ServerConnection};
 use larder_redis_client::endpoint::ServerTarget;

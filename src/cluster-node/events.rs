@@ -11,7 +11,7 @@ use crate::node::Node;
 use crate::tick;
 use larder_base::clock::millis;
 use larder_base::text::duration;
-use larder_cluster_rules::removal_forecast::KeyCount;
+use larder_cluster_rules::node_removal::KeyCount;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
 use larder_hub::cluster::NodeState;

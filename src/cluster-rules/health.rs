@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::id::NodeId;
-use super::removal_forecast::{SPREAD_OVER_ZONES, missing_voters};
+use super::node_removal::{SPREAD_OVER_ZONES, missing_voters};
 use crate::slot_set::SlotSet;
 use crate::slot_table::paths::BrokenPath;
 use crate::slot_table::{Member, SlotTable};

@@ -10,7 +10,7 @@
 //! - [`bootstrap`]: creation of the first and only cluster by nodes that know their seeds.
 //! - [`slot_table`]: members, the owners and replicas of slots, and the changes that Raft
 //!   replicates.
-//! - [`copy_states`]: the state of each replica's copy of a slot, at the primary and at the
+//! - [`slot_copy_states`]: the state of each replica's copy of a slot, at the primary and at the
 //!   replica.
 //! - [`slot_set`]: sets of slots.
 //! - [`generation`]: numbers of recoveries after the loss of most voters.
@@ -23,7 +23,7 @@
 //! - [`absences`]: the time for which the leader waits for a member that has stopped or failed.
 //! - [`sickness`]: the members that must step aside, because they are slow or cut off.
 //! - [`health`]: the health status of the cluster, for operators.
-//! - [`removal_forecast`]: whether a node may drain or stop now, and the keys or the quorum that
+//! - [`node_removal`]: whether a node may drain or stop now, and the keys or the quorum that
 //!   this would cost.
 //! - [`lease`]: the leader's record of leases, which decides when a node is dead.
 //! - [`saved_node`]: the state that a node saves with its keys for a restart.
@@ -35,20 +35,20 @@
 
 pub mod absences;
 pub mod bootstrap;
-pub mod copy_states;
 pub mod databases;
 pub mod gateway_request_order;
 pub mod generation;
 pub mod health;
 pub mod id;
 pub mod lease;
+pub mod node_removal;
 pub mod owner_ages;
 pub mod rebalance;
-pub mod removal_forecast;
 pub mod replica_placement;
 pub mod routing;
 pub mod saved_node;
 pub mod sickness;
+pub mod slot_copy_states;
 pub mod slot_placement;
 pub mod slot_set;
 pub mod slot_table;

@@ -4,7 +4,7 @@
 use crate::Hub;
 use crate::cluster::NodeState;
 use larder_cluster_rules::health::{self, Health, HealthStatus, Observations};
-use larder_cluster_rules::removal_forecast::SPREAD_OVER_ZONES;
+use larder_cluster_rules::node_removal::SPREAD_OVER_ZONES;
 use larder_config::choices::EvictionPolicy;
 
 impl Hub {

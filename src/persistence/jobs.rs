@@ -12,7 +12,7 @@ use anyhow::Context;
 use tracing::error;
 
 use crate::file::{self, CANCELLED};
-use crate::redis::follow::local;
+use crate::redis::replicaof::local;
 use crate::redis::serve;
 use crate::save::{Recipient, SaveOptions};
 use crate::stop;

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use crate::skip;
-use larder_store::attributes::Attributes;
 use larder_store::snapshot::records::{ATTRIBUTES_FIELD, KeyMeta, put_attributes};
+use larder_store::string_attributes::Attributes;
 use larder_store::value::rdb::{MalformedValue, RdbReader, opcode};
 
 /// Length of the magic word and the version at the start of a file.

@@ -10,8 +10,8 @@
 use crate::item::{Vendor, read_attributes};
 use crate::skip;
 use larder_base::crc64::crc64;
-use larder_store::attributes::Attributes;
 use larder_store::snapshot::records::ATTRIBUTES_FIELD;
+use larder_store::string_attributes::Attributes;
 use larder_store::value::rdb::{self, Dialect, MalformedValue, RdbReader, kind, opcode};
 use larder_store::value::{Thresholds, Value, ValueRef};
 

@@ -26,7 +26,7 @@ use tracing::{error, info, warn};
 
 use crate::threads::Threads;
 use larder_base::text::counted;
-use larder_cluster_rules::removal_forecast::Step;
+use larder_cluster_rules::node_removal::Step;
 use larder_cluster_rules::slot_table::MembershipState;
 use larder_hub::Hub;
 use larder_hub::clients;

@@ -17,8 +17,8 @@
 
 use std::ops::Range;
 
-use crate::attributes::{self, ATTRIBUTES_BYTES_MAX, Attributes, AttributesBuf};
 use crate::memory::arena::CELL_BYTES_MAX;
+use crate::string_attributes::{self, ATTRIBUTES_BYTES_MAX, Attributes, AttributesBuf};
 use crate::value::PackedEncoding;
 use larder_base::text::same_bytes;
 
@@ -261,7 +261,7 @@ pub fn attributes(cell: &[u8]) -> Attributes<'_> {
 pub(crate) fn clear_cost(cell: &mut [u8]) {
     if has_attributes(cell) {
         let range = attributes_range(cell);
-        attributes::clear_cost(&mut cell[range]);
+        string_attributes::clear_cost(&mut cell[range]);
     }
 }
 
@@ -503,9 +503,9 @@ pub(crate) fn set_stamp(cell: &mut [u8], stamp: u32) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::attributes::{AttributesBuf, CacheTag, TAG_BYTES_MAX};
     use crate::db::{Db, ExpiryUpdate, NewString};
     use crate::key::ShardMap;
+    use crate::string_attributes::{AttributesBuf, CacheTag, TAG_BYTES_MAX};
     use larder_cache_policy::eviction_policy::Policy;
 
     const ORIGIN_MS: u64 = 1_799_999_000_000;

@@ -9,7 +9,6 @@ use std::iter::successors;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use crate::attributes::{Attributes, Freshness};
 use crate::compression::values::{self, CompressedValue, CompressedValues, CountedValue, Head};
 use crate::cpu;
 use crate::entry::{self, EntryKind, Metadata};
@@ -21,6 +20,7 @@ use crate::local_slot::LocalSlot;
 use crate::memory::arena::{Arena, ArenaFull, Handle};
 use crate::memory::object::{Object, ObjectTable};
 use crate::stored_string::StoredString;
+use crate::string_attributes::{Attributes, Freshness};
 use crate::value::compressed::CompressedTotals;
 use crate::value::hash::Hash;
 use crate::value::{Value, ValueRef, ValueType};

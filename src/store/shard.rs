@@ -58,9 +58,9 @@ pub struct Shard {
     pub(super) unreported_dbs: u16,
     pub(super) db_reports: Box<DbReports>,
     pub(super) removals: RemovalStats,
-    /// Whether databases record keyspace events ([`crate::observe::events`]).
+    /// Whether databases record keyspace events ([`crate::key_observers::events`]).
     pub(super) events_enabled: bool,
-    /// Whether databases record modified keys ([`crate::observe::invalidation`]).
+    /// Whether databases record modified keys ([`crate::key_observers::invalidation`]).
     pub(super) modified_keys_enabled: bool,
     /// Whether a database has a [replication log](crate::replication).
     pub(super) has_log: bool,

@@ -1,8 +1,8 @@
 //! Strings with a stale window, a cost and tags, and the check that they have kept them.
 
 use larder::rdb::value_dump;
-use larder::store::attributes::{AttributesBuf, CacheTag};
 use larder::store::snapshot::records::put_attributes;
+use larder::store::string_attributes::{AttributesBuf, CacheTag};
 use larder::store::value::ValueRef;
 
 use crate::client::Client;

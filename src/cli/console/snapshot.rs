@@ -14,7 +14,7 @@ use larder_base::file;
 use larder_base::rng::Rng;
 use larder_hub::mailboxes::persistence::SavePace;
 use larder_persistence::file::ReplacingFile;
-use larder_persistence::redis::follow::source::ReplicationLink;
+use larder_persistence::redis::replicaof::source::ReplicationLink;
 use larder_rdb::item::Item;
 use larder_rdb::version::RdbVersion;
 use larder_rdb::writer::SnapshotWriter;

@@ -33,7 +33,7 @@ use larder_cluster_rules::slot_set::SlotSet;
 use larder_command::core::cover::parse_ranges;
 use larder_hub::mailboxes::persistence::SavePace;
 use larder_persistence::file::ReplacingFile;
-use larder_persistence::redis::follow::source::ReplicationLink;
+use larder_persistence::redis::replicaof::source::ReplicationLink;
 use larder_persistence::save::SLOTS_FIELD;
 use larder_rdb::item::{Item, KeyRecord};
 use larder_rdb::version::RdbVersion;

@@ -11,7 +11,7 @@ use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
 use larder_hub::mailboxes::persistence::{ImportPhase, ImportProgress};
-use larder_persistence::redis::follow::source::ReplicationLink;
+use larder_persistence::redis::replicaof::source::ReplicationLink;
 use larder_redis_client::connection::{ServerConnection, number_in};
 use larder_redis_client::endpoint::ServerTarget;
 use larder_redis_client::topology::{Topology, hello_field};

@@ -9,13 +9,13 @@ use redis_protocol::resp2::types::OwnedFrame;
 
 use super::source::Source;
 use larder_base::clock::Clock;
-use larder_persistence::redis::follow::copier::Copier;
-use larder_persistence::redis::follow::keys::{
+use larder_persistence::redis::replicaof::copier::Copier;
+use larder_persistence::redis::replicaof::keys::{
     DbKey, FetchedValue, KeyReader, VALUE_COMMANDS, strings_of,
 };
-use larder_persistence::redis::follow::network::NetworkTarget;
-use larder_persistence::redis::follow::source::ReplicationLink;
-use larder_persistence::redis::follow::target::{ImportTarget, Request};
+use larder_persistence::redis::replicaof::network::NetworkTarget;
+use larder_persistence::redis::replicaof::source::ReplicationLink;
+use larder_persistence::redis::replicaof::target::{ImportTarget, Request};
 use larder_rdb::item::Item;
 use larder_rdb::value_dump;
 use larder_redis_client::connection::{fields_of, text_of};

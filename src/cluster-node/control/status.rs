@@ -21,7 +21,7 @@ use crate::transport::frame::LinkClass;
 use crate::transport::peer_error::PeerError;
 use larder_base::clock::{BootTime, RunTime, UnixTime};
 use larder_cluster_rules::id::NodeId;
-use larder_cluster_rules::removal_forecast::{Awaited, NodeSize, Obstacle, Step};
+use larder_cluster_rules::node_removal::{Awaited, NodeSize, Obstacle, Step};
 use larder_cluster_rules::slot_table::{FullVersion, MembershipState};
 use larder_hub::cluster::{NodeState, NodeStatus, PeerConnectionStatus, PeerStatus, node_memory};
 use larder_raft::RaftStatus;

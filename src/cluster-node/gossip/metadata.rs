@@ -11,7 +11,7 @@ use larder_base::limits::GOSSIP_VALUE_MAX_BYTES;
 use larder_base::slot::SpreadDatabase;
 use larder_cluster_rules::health::{Bottleneck, TimeoutAdvice};
 use larder_cluster_rules::id::{ClusterId, NodeId, NodeProcess};
-use larder_cluster_rules::removal_forecast::{KeyCount, NodeMemory};
+use larder_cluster_rules::node_removal::{KeyCount, NodeMemory};
 use larder_cluster_rules::slot_table::TableVersion;
 use larder_hub::stats::cluster::{Counters, NodeTotals};
 
@@ -296,7 +296,7 @@ mod tests {
     use larder_base::rng::Rng;
     use larder_base::slot::SpreadDatabase;
     use larder_cluster_rules::id::{ClusterId, NodeId};
-    use larder_cluster_rules::removal_forecast::{KeyCount, NodeMemory};
+    use larder_cluster_rules::node_removal::{KeyCount, NodeMemory};
     use larder_cluster_rules::slot_table::TableVersion;
     use larder_hub::stats::cluster::NodeTotals;
 

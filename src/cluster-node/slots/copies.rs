@@ -4,8 +4,8 @@
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 
-use larder_cluster_rules::copy_states::{CopyStates, ForbiddenTransition, LocalCopy};
 use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::slot_copy_states::{CopyStates, ForbiddenTransition, LocalCopy};
 use larder_cluster_rules::slot_set::{SharedSlotSet, SlotSet};
 use larder_store::number_type;
 

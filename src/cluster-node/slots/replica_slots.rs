@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use crate::slots::copies::{CopiesOf, Revision, report_forbidden};
 use crate::slots::ownership::{OwnershipState, SlotOwnership};
-use larder_cluster_rules::copy_states::{LocalCopy, LocalEvent};
 use larder_cluster_rules::id::{NodeId, NodeProcess};
+use larder_cluster_rules::slot_copy_states::{LocalCopy, LocalEvent};
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
 
@@ -124,7 +124,7 @@ impl SlotOwnership {
         self.apply(state, slots, event);
     }
 
-    /// Executes [`CopyStates::apply`](larder_cluster_rules::copy_states::CopyStates::apply).
+    /// Executes [`CopyStates::apply`](larder_cluster_rules::slot_copy_states::CopyStates::apply).
     fn apply_by<const N: usize>(
         &self,
         state: &mut OwnershipState,

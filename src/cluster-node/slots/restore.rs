@@ -10,8 +10,8 @@ use crate::slots::copies::Copies;
 use crate::slots::ownership::{OwnershipState, SlotOwnership};
 use larder_base::slot::Slot;
 use larder_base::wait::WakeEvent;
-use larder_cluster_rules::copy_states::{LocalCopy, LocalEvent};
 use larder_cluster_rules::saved_node::SavedNode;
+use larder_cluster_rules::slot_copy_states::{LocalCopy, LocalEvent};
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_cluster_rules::slot_table::TableVersion;
 

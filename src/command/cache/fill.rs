@@ -11,7 +11,9 @@ use larder_hub::cache::key_shapes::{KeyAt, WAIT_MAX};
 use larder_resp::args::Args;
 use larder_store::db::Db;
 use larder_store::key::Key;
-use larder_store::observe::fill_leases::{Evidence, FillLease, FillLeaseTerms, Grant, Period};
+use larder_store::key_observers::fill_leases::{
+    Evidence, FillLease, FillLeaseTerms, Grant, Period,
+};
 
 /// Shortest fill lease without a token.
 const FILL_LEASE_MIN_MS: u64 = 1_000;

@@ -24,8 +24,8 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 use larder_store::key::Key;
-use larder_store::observe::fill_leases::{FillLease, Grant};
-use larder_store::observe::fill_registry::FILL_LEASE_KEY_BYTES_MAX;
+use larder_store::key_observers::fill_leases::{FillLease, Grant};
+use larder_store::key_observers::fill_registry::FILL_LEASE_KEY_BYTES_MAX;
 
 /// Length of a fill lease without the option LEASE.
 const FILL_LEASE_MS: u64 = 5_000;

@@ -23,7 +23,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::db::Found;
 use larder_store::key::Key;
-use larder_store::observe::fill_leases::{Evidence, Grant, Period};
+use larder_store::key_observers::fill_leases::{Evidence, Grant, Period};
 
 /// Share of a rule's loads, in percent, by which the length of its fill leases is chosen. A key
 /// that is written long after a miss, such as a session, must not lengthen all fill leases.

@@ -9,7 +9,7 @@ use crate::cache::fill::{WINDOW_COSTS, current_fill_lease, fill_lease_ms, open_f
 use crate::core::context::Cx;
 use larder_store::db::{Db, Found};
 use larder_store::key::Key;
-use larder_store::observe::fill_leases::Grant;
+use larder_store::key_observers::fill_leases::Grant;
 
 /// Returns whether an entry was filled, and its TTL ends so soon that a client should reload it.
 #[inline(always)]

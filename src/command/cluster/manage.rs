@@ -13,7 +13,7 @@ use larder_base::limits::REPLICAS_MAX;
 use larder_base::num::parse_i64;
 use larder_base::wait::Wait;
 use larder_cluster_rules::id::NodeId;
-use larder_cluster_rules::removal_forecast::Step;
+use larder_cluster_rules::node_removal::Step;
 use larder_hub::cluster::{AdminError, AdminOutcome, AdminRequest};
 use larder_resp::args::Args;
 use larder_resp::error::Error;

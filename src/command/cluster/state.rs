@@ -11,7 +11,7 @@ use crate::core::context::Cx;
 use larder_base::clock::millis;
 use larder_base::slot::SLOT_COUNT;
 use larder_cluster_rules::id::NodeId;
-use larder_cluster_rules::removal_forecast::{SlotCounts, Step};
+use larder_cluster_rules::node_removal::{SlotCounts, Step};
 use larder_cluster_rules::routing::RoutingView;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_cluster_rules::slot_table::{Member, SlotTable, TableVersion};

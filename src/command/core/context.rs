@@ -31,7 +31,7 @@ use larder_hub::stats::workers::WorkerStats;
 use larder_hub::tracking::PendingInvalidations;
 use larder_resp::long_input::LongInput;
 use larder_resp::reply::Reply;
-use larder_store::observe::invalidation::ModifiedKeys;
+use larder_store::key_observers::invalidation::ModifiedKeys;
 use larder_store::shard_set::ShardSet;
 
 const LONG_TURN_NS: u64 = OVERDUE_AFTER.as_nanos() as u64;

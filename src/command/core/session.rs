@@ -23,7 +23,7 @@ use larder_rdb::version::RdbVersion;
 use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
-use larder_store::observe::fill_leases::ConnectionId;
+use larder_store::key_observers::fill_leases::ConnectionId;
 
 /// When to close the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

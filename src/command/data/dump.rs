@@ -19,13 +19,13 @@ use larder_rdb::value_dump::{self, InvalidDump};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
-use larder_store::attributes::Attributes;
 use larder_store::db::Found;
 use larder_store::db::put::NewValue;
 use larder_store::entry::Metadata;
 use larder_store::entry_table::ValueBuffer;
 use larder_store::key::Key;
 use larder_store::snapshot::records::put_attributes;
+use larder_store::string_attributes::Attributes;
 use larder_store::value::Value;
 
 /// Rows of the command table.

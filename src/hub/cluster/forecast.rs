@@ -1,4 +1,4 @@
-//! The inputs of the [forecast](larder_cluster_rules::removal_forecast), as this process knows
+//! The inputs of the [forecast](larder_cluster_rules::node_removal), as this process knows
 //! them.
 
 use std::fs;
@@ -10,7 +10,7 @@ use crate::Hub;
 use crate::cluster::{NodeStatus, node_memory};
 use crate::mailboxes::persistence::Ending;
 use larder_cluster_rules::id::NodeId;
-use larder_cluster_rules::removal_forecast::{KeyCount, Obstacle, Situation, Step};
+use larder_cluster_rules::node_removal::{KeyCount, Obstacle, Situation, Step};
 use larder_cluster_rules::slot_table::{MembershipState, SlotTable};
 use larder_config::redis::Dialect;
 

@@ -41,7 +41,7 @@ use larder_base::lock::{Mutex, RwLock};
 use larder_base::slot::Slot;
 use larder_cluster_rules::health::TimeoutAdvice;
 use larder_cluster_rules::id::{ClusterId, NodeId};
-use larder_cluster_rules::removal_forecast::{Awaited, CopyProgress, NodeMemory, NodeSize};
+use larder_cluster_rules::node_removal::{Awaited, CopyProgress, NodeMemory, NodeSize};
 use larder_cluster_rules::routing::{RoutingView, SlotRouter};
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_cluster_rules::slot_table::settings::SettingChanges;

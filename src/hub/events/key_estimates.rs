@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use larder_base::slot::{ALL_SLOTS_COUNT, Slot};
 use larder_base::text::counted;
 use larder_cluster_rules::id::NodeId;
-use larder_cluster_rules::removal_forecast::KeyCount;
+use larder_cluster_rules::node_removal::KeyCount;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_cluster_rules::slot_table::SlotTable;
 

@@ -6,7 +6,7 @@
 use crate::events::event::{Event, EventKind};
 use larder_base::clock::{UnixTime, millis};
 use larder_base::text::{counted, duration};
-use larder_cluster_rules::removal_forecast::SlotCounts;
+use larder_cluster_rules::node_removal::SlotCounts;
 use larder_cluster_rules::slot_table::{Absence, Member, MembershipState, SlotTable};
 
 /// The events between two tables.

@@ -127,7 +127,7 @@ mod tests {
 
     use super::{KeyEstimates, SlotWatch};
     use larder_base::clock::UnixTime;
-    use larder_cluster_rules::removal_forecast::KeyCount;
+    use larder_cluster_rules::node_removal::KeyCount;
     use larder_cluster_rules::slot_table::examples::{
         commit, fail, member, migrate, new_cluster, settle,
     };

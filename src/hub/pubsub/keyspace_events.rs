@@ -16,9 +16,9 @@ use smallvec::SmallVec;
 use larder_base::limits::SHARDS_MAX;
 use larder_base::lock::{Condvar, Mutex, RwLock};
 use larder_config::choices::KeyspaceEvents;
+use larder_store::key_observers::events::{KeyEvent, ShardEvent};
 use larder_store::keyspace::Keyspace;
 use larder_store::keyspace::guard::ShardGuard;
-use larder_store::observe::events::{KeyEvent, ShardEvent};
 use larder_store::shard_set::ShardSet;
 
 /// Event classes of `notify-keyspace-events`.

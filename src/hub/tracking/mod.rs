@@ -6,8 +6,9 @@
 //! After a command, its thread collects the changed keys under the shard locks
 //! ([`Tracking::collect`]), which removes them from the table. It sends the invalidations after the
 //! locks are released ([`Tracking::send_invalidations`]). Changes without a command, such as
-//! expiry, eviction and slot migration, wait in the store ([`larder_store::observe::invalidation`])
-//! for the next command or a worker's periodic maintenance.
+//! expiry, eviction and slot migration, wait in the store
+//! ([`larder_store::key_observers::invalidation`]) for the next command or a worker's periodic
+//! maintenance.
 //!
 //! No invalidation is missed. A read is recorded under its shard's lock, after the read. A later
 //! change is noted under the same lock, so it is collected after the read was recorded. The thread
@@ -50,8 +51,8 @@ use crate::tracking::invalidation::Broadcast;
 use crate::tracking::other_nodes::Feeds;
 use larder_base::lock::{Mutex, RwLock};
 use larder_store::key::Key;
+use larder_store::key_observers::invalidation::{ModifiedKey, ModifiedKeys};
 use larder_store::keyspace::Keyspace;
-use larder_store::observe::invalidation::{ModifiedKey, ModifiedKeys};
 use larder_store::shard::Shard;
 use prefixes::Prefixes;
 use table::{CountDelta, EntryChunk, RemovedKey, TrackingTable};

@@ -19,8 +19,8 @@ use super::{PendingInvalidations, Tracking};
 use crate::clients::{Client, flag};
 use crate::tracking::invalidation::DeliveryContext;
 use larder_base::lock::RwLock;
+use larder_store::key_observers::invalidation::{ModifiedKey, ModifiedKeys};
 use larder_store::keyspace::Keyspace;
-use larder_store::observe::invalidation::{ModifiedKey, ModifiedKeys};
 
 /// Keys whose invalidations a feed receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

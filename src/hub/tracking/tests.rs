@@ -21,8 +21,8 @@ use larder_cache_policy::eviction_policy::Policy;
 use larder_config::types::OutputLimits;
 use larder_store::db::{ExpiryUpdate, NewString};
 use larder_store::key::ShardMap;
+use larder_store::key_observers::invalidation::ModifiedKeys;
 use larder_store::keyspace::Keyspace;
-use larder_store::observe::invalidation::ModifiedKeys;
 
 const KEYS: u64 = 40;
 const NOW_MS: u64 = 1_000_000;

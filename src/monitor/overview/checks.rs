@@ -13,7 +13,7 @@ use larder_base::clock::UnixTime;
 use larder_base::limits::CLUSTER_NODES_SUPPORTED;
 use larder_base::sort::ColdSort;
 use larder_base::text::{counted, duration, printable, size};
-use larder_cluster_rules::removal_forecast::{SPREAD_OVER_ZONES, Situation};
+use larder_cluster_rules::node_removal::{SPREAD_OVER_ZONES, Situation};
 use larder_config::Config;
 use larder_config::params::PARAMS;
 use larder_config::tls::EXPIRY_WARNING_MS;

@@ -11,7 +11,7 @@ use crate::overview::{checks, gain, waits};
 use larder_base::sort::ColdSort;
 use larder_cluster_rules::health::Health;
 use larder_cluster_rules::id::NodeId;
-use larder_cluster_rules::removal_forecast::{Obstacle, Situation};
+use larder_cluster_rules::node_removal::{Obstacle, Situation};
 use larder_cluster_rules::slot_table::SlotTable;
 use larder_hub::events;
 use larder_hub::overview::keys::{ROWS_MAX, main_prefixes};

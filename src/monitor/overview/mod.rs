@@ -38,7 +38,7 @@ use crate::overview::gain::GainEstimator;
 use crate::overview::history::{History, RECENT};
 use crate::overview::merge::{OwnView, Reports};
 use larder_base::wait::WakeEvent;
-use larder_cluster_rules::removal_forecast::Step;
+use larder_cluster_rules::node_removal::Step;
 use larder_hub::Hub;
 use larder_hub::cluster::counters::increment;
 use larder_hub::overview::clients::ClientRates;

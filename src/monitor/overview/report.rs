@@ -4,7 +4,7 @@ use crate::overview::history::History;
 use crate::overview::{checks, waits};
 use larder_base::text::printable;
 use larder_base::version;
-use larder_cluster_rules::removal_forecast::Awaited;
+use larder_cluster_rules::node_removal::Awaited;
 use larder_hub::Hub;
 use larder_hub::cluster::NodeState;
 use larder_hub::overview::clients::ClientRates;

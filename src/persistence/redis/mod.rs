@@ -2,11 +2,11 @@
 //! see `cluster-node/replication`.
 //!
 //! ```text
-//! follow/      copies the keys of a Redis and follows its changes, for `larder import` and REPLICAOF
+//! replicaof/   copies the keys of a Redis and follows its changes, for REPLICAOF and `larder import`
 //! serve        sends a snapshot and later changes to a Redis, or to `redis-cli --rdb`
 //! append_only  checks at the start that a Redis has left no changes in an append-only file
 //! ```
 
 pub mod append_only;
-pub mod follow;
+pub mod replicaof;
 pub(crate) mod serve;

@@ -16,10 +16,10 @@ use smallvec::SmallVec;
 use super::codec::{
     BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, Dictionary, HEAD_BYTES_MAX, STRING_BYTES_MAX,
 };
-use crate::attributes::ATTRIBUTES_BYTES_MAX;
 use crate::entry::{HEADER_BYTES, INLINE_KEY_MAX};
 use crate::memory::arena::CELL_BYTES_MAX;
 use crate::memory::object::ObjectTable;
+use crate::string_attributes::ATTRIBUTES_BYTES_MAX;
 use crate::value::Value;
 use crate::value::compressed::CompressedTotals;
 use crate::value::hash::Hash;

@@ -17,8 +17,8 @@ use super::{Db, Found};
 use crate::entry::{self, EntryKind, Metadata};
 use crate::expiry::hash_fields::next_field_expiry_ms;
 use crate::key::Key;
+use crate::key_observers::change::Edit;
 use crate::memory::arena::ArenaFull;
-use crate::observe::change::Edit;
 use crate::value::{Typed, Value, ValueType};
 
 /// Longest packed value that is stored in its key's entry. Beyond that, an object is cheaper than

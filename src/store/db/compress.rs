@@ -14,8 +14,8 @@ use crate::compression::values::{CountedValue, DetachedValue, Head, INLINE_CONTE
 use crate::entry::{self, EntryKind, INLINE_KEY_MAX, MetadataBuf};
 use crate::entry_table::Belongings;
 use crate::key::Key;
+use crate::key_observers::change::Cause;
 use crate::memory::arena::{ArenaFull, Handle};
-use crate::observe::change::Cause;
 use crate::value::Value;
 use crate::value::compressed::{CompressedTotals, RATIO_MAX};
 use crate::value::hash::HashRef;

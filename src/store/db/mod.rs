@@ -2,13 +2,13 @@
 //! through each change of a key.
 //!
 //! ```text
-//! EntryTable        table.rs               the entries, and the index that finds them
-//! ExpiryIndex       expiry/index.rs        the entries by their expiration
-//! FieldExpiry       expiry/hash_fields.rs  the hashes by the expiration of their next field
-//! AttributeIndex    index/cache_tags.rs    the entries by their cache tags
-//! EvictionState     eviction/state.rs      policy, rules and queues
-//! Compressor        compression/           the dictionary for new strings, and the sweep
-//! ObserverRegistry  observe/registry.rs    WATCH, blocked clients, hidden slots, the log, snapshots and fill leases
+//! EntryTable        entry_table.rs             the entries, and the index that finds them
+//! ExpiryIndex       expiry/index.rs            the entries by their expiration
+//! FieldExpiry       expiry/hash_fields.rs      the hashes by the expiration of their next field
+//! AttributeIndex    index/cache_tags.rs        the entries by their cache tags
+//! EvictionState     eviction/state.rs          policy, rules and queues
+//! Compressor        compression/               the dictionary for new strings, and the sweep
+//! ObserverRegistry  key_observers/registry.rs  WATCH, blocked clients, hidden slots, the log, snapshots and fill leases
 //! ```
 //!
 //! This folder has the whole interface of `Db`. Work over many keys has types of its own, which
@@ -54,13 +54,13 @@ use crate::index::cache_tags::AttributeIndex;
 use crate::index::hash_index::Version;
 use crate::index::scan::{KeySampler, KeyScanner};
 use crate::key::ShardMap;
+use crate::key_observers::recent_misses::RecentMisses;
+use crate::key_observers::registry::ObserverRegistry;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
 use crate::memory::object::Object;
 use crate::memory::sparse_slabs::DefragState;
 use crate::memory::stats::{MemoryUsage, RemovalStats};
-use crate::observe::recent_misses::RecentMisses;
-use crate::observe::registry::ObserverRegistry;
 pub use crate::stored_string::{PlainString, StoredString};
 pub use crate::value::ExpiryUpdate;
 use larder_cache_policy::eviction_policy::Policy;

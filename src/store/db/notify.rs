@@ -1,5 +1,5 @@
-//! The way of a change to the [observers](crate::observe) of a database. Every change of a key
-//! passes through here.
+//! The way of a change to the [observers](crate::key_observers) of a database. Every change of a
+//! key passes through here.
 //!
 //! Without observers, a change costs one test.
 
@@ -7,11 +7,11 @@ use super::{Db, Found};
 use crate::entry;
 use crate::index::KeyHash;
 use crate::key::Key;
+use crate::key_observers::change::{Cause, Change, Edit, KeyState};
+use crate::key_observers::fill_registry::FillRegistry;
+use crate::key_observers::observers::Observers;
+use crate::key_observers::registry::ObserverRegistry;
 use crate::memory::arena::Handle;
-use crate::observe::change::{Cause, Change, Edit, KeyState};
-use crate::observe::fill_registry::FillRegistry;
-use crate::observe::observers::Observers;
-use crate::observe::registry::ObserverRegistry;
 use crate::replication::changes::LogWriter;
 use crate::replication::encode::EntryEncoder;
 use crate::replication::journal::Journals;

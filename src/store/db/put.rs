@@ -7,16 +7,16 @@ use bytes::Bytes;
 
 use super::collections::{PACKED_INLINE_MAX, SCRATCH_MAX_BYTES};
 use super::{Db, ExpiryUpdate, Found, NewString};
-use crate::attributes::{Attributes, AttributesBuf};
 use crate::compression::DetachedValue;
 use crate::compression::codec::BLOCK_BYTES_MAX;
 use crate::compression::compressor::goes_by_elements;
 use crate::entry::{self, AccessStats, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata, Queue};
 use crate::expiry::hash_fields::next_field_expiry_ms;
 use crate::key::Key;
+use crate::key_observers::change::{Edit, KeyState};
 use crate::memory::arena::{ArenaFull, CELL_BYTES_MAX, Handle, is_good_fit};
 use crate::memory::object::Object;
-use crate::observe::change::{Edit, KeyState};
+use crate::string_attributes::{Attributes, AttributesBuf};
 use crate::value::Value;
 
 /// The part of an entry that a write makes new. A new value counts as an access.

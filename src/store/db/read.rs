@@ -5,7 +5,6 @@ use std::borrow::Cow;
 use std::rc::Rc;
 
 use super::{Db, Found, StoredString};
-use crate::attributes::{Attributes, Freshness};
 use crate::compression::codec::BLOCK_BYTES_MAX;
 use crate::compression::values::CompressedValues;
 use crate::entry::{self, EntryContent, EntryKind, Metadata, Queue};
@@ -14,6 +13,7 @@ use crate::eviction::clock::AccessClock;
 use crate::key::Key;
 use crate::memory::arena::Handle;
 use crate::memory::object::ObjectTable;
+use crate::string_attributes::{Attributes, Freshness};
 use crate::value::hash::{Hash, HashRef};
 use crate::value::{ValueRef, ValueType};
 

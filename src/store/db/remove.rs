@@ -1,14 +1,14 @@
 //! Removal of keys and of whole slots, and the end of a key's TTL ([`crate::expiry::stale`]).
 
 use super::{Db, Found};
-use crate::attributes::Freshness;
 use crate::entry;
 use crate::index::bucket::ShrinkMode;
 use crate::index::{KeyHash, ScanPosition};
 use crate::key::Key;
+use crate::key_observers::change::{Cause, Change, Edit, KeyState};
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
-use crate::observe::change::{Cause, Change, Edit, KeyState};
+use crate::string_attributes::Freshness;
 use larder_base::slot::Slot;
 
 impl Db {

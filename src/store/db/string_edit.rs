@@ -12,9 +12,9 @@ use super::put::{NewValue, Write};
 use super::{Db, ExpiryUpdate, Found, NewString, StoredString};
 use crate::entry::{self, EntryKind};
 use crate::key::Key;
+use crate::key_observers::change::Edit;
 use crate::memory::arena::{ArenaFull, CELL_BYTES_MAX};
 use crate::memory::object::Object;
-use crate::observe::change::Edit;
 use crate::value::Value;
 
 /// The buffer of a string that is being edited.

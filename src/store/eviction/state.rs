@@ -349,7 +349,7 @@ impl EvictionState {
     pub(crate) fn validate(
         &self,
         table: &EntryTable,
-        observers: &crate::observe::registry::ObserverRegistry,
+        observers: &crate::key_observers::registry::ObserverRegistry,
     ) {
         let mut bytes = [0; 4];
         let mut entries = [0; 4];

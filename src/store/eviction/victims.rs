@@ -7,8 +7,8 @@ use super::s3fifo;
 use super::sampling::DrawnEntry;
 use crate::db::Db;
 use crate::entry::{self, Queue};
+use crate::key_observers::change::Cause;
 use crate::memory::arena::Handle;
-use crate::observe::change::Cause;
 use larder_base::rng::Rng;
 use larder_cache_policy::eviction_policy::Policy;
 

@@ -12,8 +12,8 @@ use crate::entry_table::REMOVALS_MAX;
 use crate::expiry::hash_fields::next_field_expiry_ms;
 use crate::expiry::index::Search;
 use crate::index::bucket::ShrinkMode;
+use crate::key_observers::events::KeyEvent;
 use crate::memory::arena::Handle;
-use crate::observe::events::KeyEvent;
 use crate::value::hash::Hash;
 
 /// Expired entries removed under one hold of a shard's lock: about 10 µs. More would not stay in

@@ -124,8 +124,8 @@ mod tests {
     use crate::db::{Db, ExpiryUpdate};
     use crate::expiry::active::ActiveExpiry;
     use crate::key::ShardMap;
+    use crate::key_observers::events::KeyEvent;
     use crate::memory::defrag::Defragmenter;
-    use crate::observe::events::KeyEvent;
     use crate::replication::slots::SlotRole;
     use crate::value::hash::Hash;
     use crate::value::{Thresholds, ValueRef};

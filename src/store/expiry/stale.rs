@@ -9,8 +9,8 @@
 //! The mark is the state of one node. An entry that arrives from another node or a snapshot has
 //! none.
 
-use crate::attributes::window_end_ms;
 use crate::entry;
+use crate::string_attributes::window_end_ms;
 
 /// The deadline of the entry in a cell, in Unix ms; `None` if it has no expiration.
 #[inline]

@@ -8,12 +8,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::attributes::{CacheTag, TAG_LINK_BYTES};
 use crate::entry;
 use crate::entry_table::EntryTable;
 use crate::key::ShardMap;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
+use crate::string_attributes::{CacheTag, TAG_LINK_BYTES};
 
 /// An entry has a tag with this hash. Links of one tag are sorted by slot, so a purge can skip a
 /// slot.

@@ -3,13 +3,13 @@
 //! A walk visits slots in ascending order, and the buckets of a slot by their hashes. So it meets
 //! every entry that exists throughout the walk, whatever happens between two steps.
 
-use crate::attributes::CacheTag;
 use crate::db::Db;
 use crate::index::KeyHash;
 use crate::index::cache_tags::TagLink;
+use crate::key_observers::change::Cause;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
-use crate::observe::change::Cause;
+use crate::string_attributes::CacheTag;
 use larder_base::glob;
 
 /// A step ends with the bucket in which it has examined this many entries. If it removes them all,

@@ -7,9 +7,9 @@
 
 use crate::entry_table::EntryTable;
 use crate::index::ScanPosition;
+use crate::key_observers::registry::ObserverRegistry;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
-use crate::observe::registry::ObserverRegistry;
 use crate::value::ValueType;
 use larder_base::rng::Rng;
 

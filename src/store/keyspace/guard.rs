@@ -5,9 +5,9 @@ use std::ops::{Deref, DerefMut};
 use std::thread::panicking;
 
 use super::{Keyspace, SharedShard};
+use crate::key_observers::invalidation::ModifiedKeys;
 use crate::memory::object::Object;
 use crate::memory::stats::MemoryUsage;
-use crate::observe::invalidation::ModifiedKeys;
 use crate::shard::Shard;
 use larder_base::lock::{RwLockReadGuard, RwLockWriteGuard};
 

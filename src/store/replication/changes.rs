@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use crate::entry::{self, INLINE_KEY_MAX};
 use crate::key::Key;
+use crate::key_observers::change::{Change, Edit, KeyState};
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::{CELL_BYTES_MAX, Handle};
-use crate::observe::change::{Change, Edit, KeyState};
 use crate::replication::changeset::{Changeset, put_frame};
 use crate::replication::encode::EntryEncoder;
 use crate::replication::log::{ATOMIC_BATCH_BYTES_MAX, ReplicationLog, SealCost};

@@ -9,7 +9,6 @@
 //! A checksum counts its *cost*: the plain bytes that it reads, and a surcharge for each step,
 //! entry and element. That does not depend on the compression, so both nodes have the same.
 
-use crate::attributes::Freshness;
 use crate::compression::STRING_BYTES_MAX;
 use crate::db::Db;
 use crate::entry::INLINE_KEY_MAX;
@@ -17,6 +16,7 @@ use crate::entry_table::{EntryTable, ValueBuffer};
 use crate::index::ScanPosition;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
+use crate::string_attributes::Freshness;
 use crate::value::ValueRef;
 use crate::value::digest::{ELEMENT_COST_BYTES, StepwiseDigest, content_bytes, of_bytes, of_value};
 

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use crate::attributes::{Attributes, Freshness};
 use crate::compression::DictionaryName;
 use crate::entry::{self, EntryKind};
 use crate::entry_table::EntryTable;
@@ -12,6 +11,7 @@ use crate::key::Key;
 use crate::memory::arena::Handle;
 use crate::replication::record::{BodyKind, EntryMeta};
 use crate::replication::send_buffer::{EntryHeader, SendBuffer, SharedEntry};
+use crate::string_attributes::{Attributes, Freshness};
 use crate::value::Value;
 use crate::value::dirty_elements::{Tracker, TrackerId};
 use crate::value::rdb::{self, PartSize};

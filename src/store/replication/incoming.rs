@@ -17,7 +17,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::attributes::{Attributes, AttributesBuf, Freshness};
 use crate::compression::elements::arrival::{Arrival, ArrivingKey};
 use crate::compression::{DetachedValue, Dictionary};
 use crate::db::put::NewValue;
@@ -32,6 +31,7 @@ use crate::replication::record::{BodyKind, EntryMeta, LONG_VALUE_BYTES, Record, 
 use crate::replication::send_buffer::SLICE_BYTES;
 use crate::replication::slots::PURGED_PER_STEP;
 use crate::shard::ONLY_DB;
+use crate::string_attributes::{Attributes, AttributesBuf, Freshness};
 use crate::value::rdb::{self, CollectionDelta};
 use crate::value::{Thresholds, Value};
 use larder_base::slot::Slot;

@@ -31,9 +31,9 @@
 //! Decoding never panics, allocates nothing, and rejects keys, values and parts longer than
 //! [`PART_BYTES`]. Every accepted record encodes to the same bytes.
 
-use crate::attributes::{ATTRIBUTES_BYTES_MAX, Attributes};
 use crate::entry::{FREQUENCY_MAX, Queue};
 use crate::replication::journal::Checkpoint;
+use crate::string_attributes::{ATTRIBUTES_BYTES_MAX, Attributes};
 use crate::value::PackedEncoding;
 use larder_base::slot::Slot;
 
@@ -549,8 +549,8 @@ mod tests {
     use proptest::{collection, option, prop_assert_eq, proptest};
 
     use super::{BodyKind, EntryMeta, PART_BYTES, Record, RecordError};
-    use crate::attributes::Attributes;
     use crate::entry::Queue;
+    use crate::string_attributes::Attributes;
     use crate::value::PackedEncoding;
     use larder_base::slot::Slot;
 

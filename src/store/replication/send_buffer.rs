@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::attributes::{Attributes, AttributesBuf};
 use crate::compression::values::Head;
 use crate::compression::{DetachedValue, Dictionary, DictionaryName};
 use crate::entry::Queue;
 use crate::replication::record::{BodyKind, EntryMeta, PART_BYTES, Record};
+use crate::string_attributes::{Attributes, AttributesBuf};
 use crate::value::Value;
 use larder_base::slot::Slot;
 

@@ -7,9 +7,9 @@
 
 use bytes::Bytes;
 
-use crate::attributes::{Attributes, Freshness};
 use crate::entry::{AccessStats, FREQUENCY_MAX, Queue};
 use crate::snapshot::field_ttls::FieldTtlKeys;
+use crate::string_attributes::{Attributes, Freshness};
 use crate::value::rdb::{self, Dialect, kind, opcode};
 
 /// The LFU counter of a new key in Redis. It stands for a key in the small queue without accesses,

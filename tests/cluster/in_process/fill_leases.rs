@@ -7,7 +7,7 @@ use larder::base::slot::slot_of;
 use larder::cluster_node::slots::ownership::SlotOwnership;
 use larder::cluster_rules::id::{ClusterId, NodeProcess};
 use larder::cluster_rules::slot_table::TableChange;
-use larder::store::observe::fill_leases::{ConnectionId, FillLeaseTerms, Grant, Period};
+use larder::store::key_observers::fill_leases::{ConnectionId, FillLeaseTerms, Grant, Period};
 
 use crate::in_process::migration_target::hub;
 use crate::in_process::nodes::{bootstrapped_table, commit, member, migrate};

@@ -10,7 +10,9 @@
 
 use std::collections::BTreeSet;
 
-use larder_cluster_rules::copy_states::{CopyEvent, CopyState, Liveness, StateMachine, TableFacts};
+use larder_cluster_rules::slot_copy_states::{
+    CopyEvent, CopyState, Liveness, StateMachine, TableFacts,
+};
 use stateright::{Model, Property};
 
 const WRITES_MAX: u8 = 1;

@@ -4,7 +4,7 @@
 //! The model knows which keys the node really has. Any table may follow any other, because a node
 //! need not see all of them.
 
-use larder_cluster_rules::copy_states::{LocalCopy, LocalEvent, StateMachine};
+use larder_cluster_rules::slot_copy_states::{LocalCopy, LocalEvent, StateMachine};
 use stateright::{Model, Property};
 
 pub struct LocalCopies;

@@ -1,7 +1,7 @@
 //! Nodes without disks are replaced in a row. Each step waits only for the forecast, and none costs
 //! the quorum or a key.
 
-use larder::cluster_rules::removal_forecast::Step;
+use larder::cluster_rules::node_removal::Step;
 use larder::monitor::readiness;
 
 use crate::clients::ask;

@@ -9,11 +9,11 @@ use std::sync::atomic::AtomicBool;
 use anyhow::anyhow;
 use larder::base::clock::Clock;
 use larder::base::slot::Slot;
-use larder::persistence::redis::follow::copier::Copier;
-use larder::persistence::redis::follow::keys::KeyReader;
-use larder::persistence::redis::follow::source::StreamPosition;
-use larder::persistence::redis::follow::stream::{CommandStream, StreamMessage};
-use larder::persistence::redis::follow::target::{ImportTarget, Request};
+use larder::persistence::redis::replicaof::copier::Copier;
+use larder::persistence::redis::replicaof::keys::KeyReader;
+use larder::persistence::redis::replicaof::source::StreamPosition;
+use larder::persistence::redis::replicaof::stream::{CommandStream, StreamMessage};
+use larder::persistence::redis::replicaof::target::{ImportTarget, Request};
 use redis_protocol::resp2::types::OwnedFrame;
 
 /// A cluster that checks the form of each request, and replies 0.

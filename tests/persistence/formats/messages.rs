@@ -23,7 +23,7 @@ use larder::cluster_node::transport::noise::{self, ClusterSecret, OPENING_BYTES,
 use larder::cluster_rules::bootstrap::PersistedState;
 use larder::cluster_rules::health::{Bottleneck, TimeoutAdvice};
 use larder::cluster_rules::id::{ClusterId, NodeId};
-use larder::cluster_rules::removal_forecast::{KeyCount, NodeMemory};
+use larder::cluster_rules::node_removal::{KeyCount, NodeMemory};
 use larder::cluster_rules::saved_node::SavedNode;
 use larder::cluster_rules::slot_table::{SlotTable, TableVersion};
 use larder::command::acl::sources::AgreedUsers;

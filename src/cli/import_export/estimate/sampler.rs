@@ -16,7 +16,7 @@ use crate::import_export::{ProgressTimer, Report};
 use larder_base::clock::Clock;
 use larder_base::slot::{Slot, slot_of};
 use larder_base::text::{count, counted, size};
-use larder_persistence::redis::follow::keys::{FetchedValue, VALUE_COMMANDS, strings_of};
+use larder_persistence::redis::replicaof::keys::{FetchedValue, VALUE_COMMANDS, strings_of};
 use larder_redis_client::connection::{ServerConnection, number_in, text_of};
 use larder_redis_client::endpoint::ServerTarget;
 use larder_redis_client::topology::Topology;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use larder_base::limits::DATABASES_MAX;
 use larder_cache_policy::eviction_policy::Policy;
 use larder_hub::stats::usage::prefix_of;
-use larder_persistence::redis::follow::keys::FetchedValue;
+use larder_persistence::redis::replicaof::keys::FetchedValue;
 use larder_rdb::skipped::SkippedKeys;
 use larder_rdb::value_dump;
 use larder_store::compression::{Mode, STRING_BYTES_MAX};

@@ -7,8 +7,8 @@ use super::InSyncSets;
 use crate::replication::copy_batches::EndedBatch;
 use crate::replication::error::TransferError;
 use crate::replication::primary::CopyWork;
-use larder_cluster_rules::copy_states::CopyState;
 use larder_cluster_rules::id::NodeProcess;
+use larder_cluster_rules::slot_copy_states::CopyState;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_config::choices::EvictionPolicy;
 

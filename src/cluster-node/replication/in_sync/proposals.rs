@@ -8,8 +8,8 @@ use super::{InSyncSets, PERIOD, ReplicaCopies};
 use crate::replication::primary::ReplicaStreams;
 use crate::table_client::SubmitError;
 use larder_base::clock::RunTime;
-use larder_cluster_rules::copy_states::{CopyEvent, CopyState};
 use larder_cluster_rules::id::NodeProcess;
+use larder_cluster_rules::slot_copy_states::{CopyEvent, CopyState};
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_cluster_rules::slot_table::{Sickness, TableChange};
 

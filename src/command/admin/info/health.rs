@@ -3,7 +3,7 @@
 //! it hides the cluster otherwise.
 
 use crate::admin::info::{InfoContext, InfoText};
-use larder_cluster_rules::removal_forecast::Shortfall;
+use larder_cluster_rules::node_removal::Shortfall;
 use larder_cluster_rules::slot_table::Member;
 use larder_hub::events::losses;
 

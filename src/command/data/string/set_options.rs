@@ -10,8 +10,8 @@ use crate::data::string::compare::Comparison;
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
-use larder_store::attributes::{AttributesBuf, CacheTag, TAG_BYTES_MAX, TAGS_MAX};
 use larder_store::db::{Db, ExpiryUpdate, Found};
+use larder_store::string_attributes::{AttributesBuf, CacheTag, TAG_BYTES_MAX, TAGS_MAX};
 use larder_store::value::ValueType;
 
 const INVALID_STALE_TIME: Error = Error::Fixed("ERR invalid stale time in 'set' command");

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use anyhow::{Context, bail, ensure};
 
 use crate::load;
-use crate::redis::follow::source::{ITEM_MAX_BYTES, StreamPosition};
-use crate::redis::follow::stream::{CommandStream, StreamMessage};
+use crate::redis::replicaof::source::{ITEM_MAX_BYTES, StreamPosition};
+use crate::redis::replicaof::stream::{CommandStream, StreamMessage};
 use larder_base::file;
 use larder_base::limits::DATABASES_MAX;
 use larder_command::import_client::ImportClient;

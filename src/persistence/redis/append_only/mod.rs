@@ -19,7 +19,7 @@ use anyhow::{anyhow, bail, ensure};
 use tracing::info;
 
 use crate::file::current_path;
-use crate::redis::follow::source::ITEM_MAX_BYTES;
+use crate::redis::replicaof::source::ITEM_MAX_BYTES;
 use crate::save::TIME_FIELD;
 use larder_base::clock::Clock;
 use larder_base::file;

@@ -1,7 +1,6 @@
 //! Random writes of clients, also for the tests of replication.
 
 use super::{MIGRATING, set};
-use crate::attributes::{AttributesBuf, CacheTag};
 use crate::db::collections::{EditError, EditOutcome};
 use crate::db::put::NewValue;
 use crate::db::{Db, ExpiryUpdate, Found};
@@ -9,6 +8,7 @@ use crate::entry::Metadata;
 use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::replication::record::PART_BYTES;
+use crate::string_attributes::{AttributesBuf, CacheTag};
 use crate::value::hash::Hash;
 use crate::value::list::{List, ListEnd};
 use crate::value::set::Set;

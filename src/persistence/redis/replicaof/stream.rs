@@ -1,7 +1,7 @@
 //! Splits the replication stream of a source into commands and transactions, and counts their
 //! offsets.
 
-use crate::redis::follow::source::{ITEM_MAX_BYTES, StreamPosition};
+use crate::redis::replicaof::source::{ITEM_MAX_BYTES, StreamPosition};
 use anyhow::{Context, bail};
 use larder_base::num::parse_i64;
 use larder_resp::args::OwnedArgs;

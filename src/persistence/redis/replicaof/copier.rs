@@ -12,11 +12,11 @@ use ahash::RandomState;
 use anyhow::{Context, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::redis::follow::commands::{
+use crate::redis::replicaof::commands::{
     Effect, destination_db, effect_of, has_hidden_keys, is_among, name_of, split_by_key,
 };
-use crate::redis::follow::keys::{DbKey, FetchedValue, KeyReader};
-use crate::redis::follow::target::{ImportTarget, Request};
+use crate::redis::replicaof::keys::{DbKey, FetchedValue, KeyReader};
+use crate::redis::replicaof::target::{ImportTarget, Request};
 use larder_base::slot::SpreadDatabase;
 use larder_rdb::item::{Item, KeyRecord};
 use larder_rdb::reader::Batch;

@@ -3,9 +3,9 @@
 //! (modified keys).
 
 use crate::db::Db;
+use crate::key_observers::events::ShardEvent;
+use crate::key_observers::invalidation::ModifiedKeys;
 use crate::keyspace::Keyspace;
-use crate::observe::events::ShardEvent;
-use crate::observe::invalidation::ModifiedKeys;
 use crate::shard::Shard;
 use crate::shard_set::ShardSet;
 

@@ -2,8 +2,8 @@
 //! clients that wait for them.
 
 use crate::key::ShardMap;
-use crate::observe::fill_leases::{FillLease, FillLeaseTerms, FillLeases};
-use crate::observe::registry::ObserverRegistry;
+use crate::key_observers::fill_leases::{FillLease, FillLeaseTerms, FillLeases};
+use crate::key_observers::registry::ObserverRegistry;
 
 /// Longest key that can have a fill lease.
 pub const FILL_LEASE_KEY_BYTES_MAX: usize = 16 * 1024;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::redis::follow::target::{ImportTarget, Request};
+use crate::redis::replicaof::target::{ImportTarget, Request};
 use larder_base::slot::{ALL_SLOTS_COUNT, Slot, SpreadDatabase};
 use larder_redis_client::connection::{ServerConnection, text_of};
 use larder_redis_client::endpoint::ServerTarget;

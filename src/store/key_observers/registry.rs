@@ -1,4 +1,5 @@
-//! Registration of a database's [observers](crate::observe::observers), and the flags of its slots.
+//! Registration of a database's [observers](crate::key_observers::observers), and the flags of
+//! its slots.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -6,14 +7,14 @@ use std::sync::atomic::AtomicBool;
 
 use crate::entry_table::EntryTable;
 use crate::index::Index;
-use crate::local_slot::LocalSlot;
-use crate::memory::arena::Handle;
-use crate::observe::events::{KeyEvent, KeyEventWithKey, PENDING_EVENTS_MAX};
-use crate::observe::fill_leases::FillLease;
-use crate::observe::invalidation::ModifiedKeys;
-use crate::observe::observers::{
+use crate::key_observers::events::{KeyEvent, KeyEventWithKey, PENDING_EVENTS_MAX};
+use crate::key_observers::fill_leases::FillLease;
+use crate::key_observers::invalidation::ModifiedKeys;
+use crate::key_observers::observers::{
     DIRTY_KEY_SET, HIDDEN, OBSERVED_KEY_BYTES, Observers, PAUSED, REPLICA,
 };
+use crate::local_slot::LocalSlot;
+use crate::memory::arena::Handle;
 use crate::replication::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId};
 use crate::replication::journal::Journals;
 use crate::replication::log::ReplicationLog;

@@ -18,11 +18,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ahash::RandomState;
 
+use crate::key_observers::change::{Cause, Change, Edit, KeyState};
+use crate::key_observers::events::{KeyEvent, KeyEventWithKey};
+use crate::key_observers::fill_leases::FillLeases;
+use crate::key_observers::invalidation::ModifiedKeys;
 use crate::local_slot::LocalSlot;
-use crate::observe::change::{Cause, Change, Edit, KeyState};
-use crate::observe::events::{KeyEvent, KeyEventWithKey};
-use crate::observe::fill_leases::FillLeases;
-use crate::observe::invalidation::ModifiedKeys;
 use crate::replication::dirty_keys::{DIRTY_KEY_SETS_MAX, DirtyKeys};
 use crate::replication::journal::Journals;
 use crate::replication::log::ReplicationLog;

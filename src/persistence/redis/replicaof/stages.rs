@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 
-use crate::redis::follow::copier::{Copier, TargetTooSmall};
-use crate::redis::follow::keys::KeyReader;
-use crate::redis::follow::source::{Refusal, ReplicationLink, StreamPosition};
-use crate::redis::follow::stream::{CommandStream, StreamMessage};
-use crate::redis::follow::target::ImportTarget;
+use crate::redis::replicaof::copier::{Copier, TargetTooSmall};
+use crate::redis::replicaof::keys::KeyReader;
+use crate::redis::replicaof::source::{Refusal, ReplicationLink, StreamPosition};
+use crate::redis::replicaof::stream::{CommandStream, StreamMessage};
+use crate::redis::replicaof::target::ImportTarget;
 use larder_base::clock::Clock;
 use larder_hub::mailboxes::persistence::{ImportPhase, ImportProgress};
 use larder_rdb::item::Item;

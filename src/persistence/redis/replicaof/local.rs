@@ -8,9 +8,9 @@ use std::time::Duration;
 use anyhow::bail;
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::redis::follow::copier::Copier;
-use crate::redis::follow::stages::{FollowOptions, follow};
-use crate::redis::follow::target::{ImportTarget, Request};
+use crate::redis::replicaof::copier::Copier;
+use crate::redis::replicaof::stages::{FollowOptions, follow};
+use crate::redis::replicaof::target::{ImportTarget, Request};
 use larder_base::slot::Slot;
 use larder_command::import_client::ImportClient;
 use larder_config::tls::TlsFiles;
