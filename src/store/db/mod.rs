@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! EntryTable        entry_table.rs             the entries, and the index that finds them
-//! ExpiryIndex       expiry/index.rs            the entries by their expiration
+//! ExpiryIndex       expiry/by_time.rs          the entries by their expiration
 //! FieldExpiry       expiry/hash_fields.rs      the hashes by the expiration of their next field
 //! AttributeIndex    index/cache_tags.rs        the entries by their cache tags
 //! EvictionState     eviction/state.rs          policy, rules and queues
@@ -48,8 +48,8 @@ use crate::compression::compressor::Compressor;
 use crate::entry::Queue;
 use crate::entry_table::EntryTable;
 use crate::eviction::state::EvictionState;
+use crate::expiry::by_time::ExpiryIndex;
 use crate::expiry::hash_fields::FieldExpiry;
-use crate::expiry::index::ExpiryIndex;
 use crate::index::cache_tags::AttributeIndex;
 use crate::index::hash_index::Version;
 use crate::index::scan::{KeySampler, KeyScanner};

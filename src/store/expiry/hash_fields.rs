@@ -6,7 +6,7 @@
 
 use crate::entry::{self, EntryKind};
 use crate::entry_table::EntryTable;
-use crate::expiry::index::ExpiryIndex;
+use crate::expiry::by_time::ExpiryIndex;
 use crate::memory::arena::Handle;
 use crate::memory::object::ObjectTable;
 use crate::value::hash::HashRef;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::db::Db;
 use crate::db::put::NewValue;
 use crate::entry::Metadata;
-use crate::expiry::index::FIRST;
+use crate::expiry::by_time::FIRST;
 use crate::key::ShardMap;
 use crate::keyspace::Keyspace;
 use crate::snapshot::records::KeyMeta;
