@@ -10,6 +10,7 @@
 //!    primary.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,17 +40,17 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 /// Whether the copies at a replica may differ from the slots of this node because of a step.
 pub(crate) fn is_recent(node: &Node, replica: NodeProcess) -> bool {
-    recent_steps(node, replica) != [0, 0]
+    recent_steps(node, replica) != [None, None]
 }
 
-/// The numbers of the recent steps of this node and of a replica; 0 for none.
-fn recent_steps(node: &Node, replica: NodeProcess) -> [u64; 2] {
+/// The numbers of the recent steps of this node and of a replica, if they have any.
+fn recent_steps(node: &Node, replica: NodeProcess) -> [Option<NonZeroU64>; 2] {
     let view = node.gossip().view().borrow().clone();
     let step = |id: NodeId| {
         view.peers
             .get(&id)
             .and_then(|peer| peer.metadata.clock_step)
-            .unwrap_or(0)
+            .and_then(NonZeroU64::new)
     };
     [node.id(), replica.id].map(step)
 }
@@ -87,7 +88,7 @@ async fn announce_steps(node: &Node) {
 async fn repair_copies(node: &Arc<Node>) {
     let mut view = node.gossip().view();
     // For each replica, the steps after which these slots were repaired.
-    let mut repaired: BTreeMap<NodeProcess, ([u64; 2], SlotSet)> = BTreeMap::new();
+    let mut repaired: BTreeMap<NodeProcess, ([Option<NonZeroU64>; 2], SlotSet)> = BTreeMap::new();
     loop {
         let has_step = view
             .wait_for(|view| view.alive().any(|peer| peer.metadata.clock_step > Some(0)))
