@@ -15,9 +15,6 @@ pub const INLINE_MAX: usize = 64 * 1024;
 pub const ARGS_MAX: usize = i32::MAX as usize;
 /// Most shards: replication names a shard by one byte.
 pub const SHARDS_MAX: usize = 256;
-/// Most shards for the hash slots of a cluster node, which has another shard for each of the
-/// databases 1 to 15.
-pub const CLUSTER_HASH_SHARDS_MAX: usize = SHARDS_MAX / 2;
 /// Logical databases: Redis's default.
 pub const DATABASES_MAX: usize = 16;
 /// Longest request: offsets within one are 32 bits wide.
@@ -53,9 +50,6 @@ pub const CLUSTER_NODES_MAX: usize = 1024;
 pub const CLUSTER_NODES_SUPPORTED: usize = 32;
 /// Most replicas of a slot.
 pub const REPLICAS_MAX: usize = 3;
-/// Keys that FLUSHALL removes one by one at a node with copies of other nodes' slots, in about
-/// 10 ms. With more keys it drops the copies, too, in constant time.
-pub const FLUSHED_IN_PLACE_MAX: usize = 100_000;
 /// Longest pause of a command during a migration's commit. The command then fails.
 pub const MIGRATION_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Retry interval of a waiting request whose rule says that it polls.
@@ -76,18 +70,6 @@ pub const PEER_BACKOFF: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(50)..=Duration::from_secs(1);
 /// Size of a read at the start of a message: there are many links, and most are idle.
 pub const PEER_READ_BYTES: usize = 4 * 1024;
-/// Longest published message, channel included, that is sent to other nodes. The rest is reserved
-/// for headers.
-pub const PUBSUB_MESSAGE_MAX_BYTES: usize = PEER_PUBLISH_MAX_BYTES - 1024;
-/// Published messages sent in one batch. A longer message is sent alone.
-pub const PUBSUB_BATCH_BYTES: usize = 64 * 1024;
-/// Published messages queued for sending, or for delivery by one worker.
-pub const PUBSUB_QUEUE_BYTES: usize = 64 * 1024 * 1024;
-
-const _: () = assert!(
-    PUBSUB_BATCH_BYTES < PUBSUB_MESSAGE_MAX_BYTES && PUBSUB_MESSAGE_MAX_BYTES <= PUBSUB_QUEUE_BYTES
-);
-
 /// Longest wait of a departing node until the others do without its vote and its leadership.
 pub const DEMOTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest value of a node's gossip state.

@@ -21,8 +21,8 @@ use crate::types::{
 };
 use larder_base::format::FormatLevels;
 use larder_base::limits::{
-    BACKPRESSURE_MAX_BYTES, BULK_LIMIT_MIN, CLUSTER_HASH_SHARDS_MAX, CLUSTER_NODES_MAX,
-    DATABASES_MAX, READ_BYTES, SHARDS_MAX,
+    BACKPRESSURE_MAX_BYTES, BULK_LIMIT_MIN, CLUSTER_NODES_MAX, DATABASES_MAX, READ_BYTES,
+    SHARDS_MAX,
 };
 use larder_base::slot::SpreadDatabase;
 use larder_base::version::{REDIS_VERSION, RedisVersion};
@@ -40,6 +40,9 @@ const DEFAULT_WORKERS_MAX: usize = 16;
 /// Minimum memory per worker when `threads` is 0. Each takes 1 to 2 MB beside the ledger, which
 /// must fit into the margin.
 const WORKER_BYTES_MIN: u64 = 32 << 20;
+/// Most shards for the hash slots of a cluster node, which has another shard for each of the
+/// databases 1 to 15.
+const CLUSTER_HASH_SHARDS_MAX: usize = SHARDS_MAX / 2;
 /// Shards per worker when `shards` is 0; enough to make lock contention rare.
 const SHARDS_PER_WORKER: usize = 8;
 /// Minimum memory per shard when `shards` is 0. A smaller shard has too few entries of each size to

@@ -2,7 +2,8 @@
 //!
 //! This is the only module here that reads the crate under test.
 
-use larder::base::num::{self, long_double};
+use larder::base::num;
+use larder::command::data::long_double;
 use larder::command::families;
 use larder::resp::args::OwnedArgs;
 use larder::resp::reply::Proto;

@@ -1,9 +1,7 @@
 //! Integers and doubles: parsing and formatting as Redis does.
 //!
 //! Parsing is strict: the whole text must be a number, and nothing is trimmed. No function
-//! allocates. The extended-precision arithmetic of INCRBYFLOAT is in [`long_double`].
-
-pub mod long_double;
+//! allocates.
 
 /// Longest text of an `i64`: a sign and 19 digits.
 const INTEGER_TEXT_MAX: usize = 20;

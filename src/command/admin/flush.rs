@@ -11,7 +11,6 @@ use crate::core::spec::flags::{FAST, WRITE};
 use crate::core::spec::handling::{CoverMerge, GatewayRule};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::dispatch::locks;
-use larder_base::limits::FLUSHED_IN_PLACE_MAX;
 use larder_base::num::parse_i64;
 use larder_base::slot::Slot;
 use larder_hub::events::Removal;
@@ -21,6 +20,10 @@ use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 use larder_store::db::Db;
 use larder_store::shard::ONLY_DB;
+
+/// Keys that FLUSHALL removes one by one at a node with copies of other nodes' slots, in about
+/// 10 ms. With more keys it drops the copies, too, in constant time.
+pub const FLUSHED_IN_PLACE_MAX: usize = 100_000;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[

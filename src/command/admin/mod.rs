@@ -15,7 +15,7 @@ pub(crate) mod client;
 pub(crate) mod config;
 pub(crate) mod connection;
 pub(crate) mod debug;
-pub(crate) mod flush;
+pub mod flush;
 pub mod info;
 pub(crate) mod introspect;
 pub(crate) mod latency;

@@ -3,6 +3,7 @@
 //! - [`access`]: typed access to values, and keyspace events
 //! - [`elements`]: helpers of the collection types
 //! - `parse`: words and numbers in requests
+//! - [`long_double`]: the extended-precision arithmetic of INCRBYFLOAT
 //! - [`growth`]: the room for the result of a write
 //! - [`keyspace`], [`expire`], [`scan`], [`object`], [`dump`]: commands on keys of any type
 //! - `listing`: the slices of KEYS
@@ -22,6 +23,7 @@ pub(crate) mod hyperloglog;
 pub mod keyspace;
 pub(crate) mod list;
 mod listing;
+pub mod long_double;
 pub(crate) mod object;
 mod parse;
 pub mod scan;

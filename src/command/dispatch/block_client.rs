@@ -15,7 +15,7 @@ use crate::core::key_positions;
 use crate::core::registry::Command;
 use crate::core::session::RunMode;
 use crate::core::wait::blocked::{FillWait, PendingWait, TimeoutReply};
-use larder_base::num::long_double::{self, ParsedDecimal};
+use crate::data::long_double::{self, ParsedDecimal};
 use larder_base::wait::Wait;
 use larder_hub::clients::blocked::{WaitKind, Waiter};
 use larder_resp::args::{Args, OwnedArgs};

@@ -20,11 +20,22 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use larder_base::limits::{PUBSUB_BATCH_BYTES, PUBSUB_MESSAGE_MAX_BYTES, PUBSUB_QUEUE_BYTES};
+use larder_base::limits::PEER_PUBLISH_MAX_BYTES;
 use larder_base::lock::Mutex;
 
 /// Header of a record: the lengths of channel and message, 4 bytes each.
 const RECORD_HEADER_BYTES: usize = 8;
+/// Longest published message, channel included, that is sent to other nodes. The rest is reserved
+/// for headers.
+const PUBSUB_MESSAGE_MAX_BYTES: usize = PEER_PUBLISH_MAX_BYTES - 1024;
+/// Published messages sent in one batch. A longer message is sent alone.
+const PUBSUB_BATCH_BYTES: usize = 64 * 1024;
+/// Published messages queued for sending, or for delivery by one worker.
+const PUBSUB_QUEUE_BYTES: usize = 64 * 1024 * 1024;
+
+const _: () = assert!(
+    PUBSUB_BATCH_BYTES < PUBSUB_MESSAGE_MAX_BYTES && PUBSUB_MESSAGE_MAX_BYTES <= PUBSUB_QUEUE_BYTES
+);
 
 /// Forwarded messages since the start.
 #[derive(Debug, Default)]
@@ -297,8 +308,10 @@ mod tests {
 
     use bytes::Bytes;
 
-    use super::{Batch, ForwardQueues, RECORD_HEADER_BYTES, Records, Scope};
-    use larder_base::limits::{PUBSUB_BATCH_BYTES, PUBSUB_MESSAGE_MAX_BYTES, PUBSUB_QUEUE_BYTES};
+    use super::{
+        Batch, ForwardQueues, PUBSUB_BATCH_BYTES, PUBSUB_MESSAGE_MAX_BYTES, PUBSUB_QUEUE_BYTES,
+        RECORD_HEADER_BYTES, Records, Scope,
+    };
     use larder_base::rng::Rng;
 
     /// Polls a future once; `None` if it is pending.

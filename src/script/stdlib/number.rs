@@ -1,7 +1,5 @@
 //! Reads numbers as C's `strtod` does, for `cjson.decode`.
 
-use larder_base::num::long_double::read_hex_digits;
-
 /// The number at the start of `text`, and its length in bytes. Accepts decimal and hexadecimal
 /// numbers, infinities and NaN, but no leading space.
 pub(super) fn parse_prefix(text: &[u8]) -> Option<(f64, usize)> {
@@ -100,6 +98,43 @@ fn read_hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
         scaled(mantissa as f64, digits.exponent + exponent),
         end + length,
     ))
+}
+
+/// Hexadecimal digits before rounding: `mantissa × 2^exponent`.
+#[derive(Default)]
+struct HexDigits {
+    mantissa: u128,
+    exponent: i64,
+    /// Digits that the mantissa has no room for are not all zero.
+    is_inexact: bool,
+    /// Length of the digits with their point, in bytes.
+    length: usize,
+}
+
+/// Reads the hexadecimal digits at the start of `text`, with an optional point. `None` if there is
+/// no digit.
+fn read_hex_digits(text: &[u8]) -> Option<HexDigits> {
+    let mut read = HexDigits::default();
+    let mut after_point = false;
+    let mut has_digit = false;
+    for &byte in text {
+        if let Some(digit) = char::from(byte).to_digit(16) {
+            has_digit = true;
+            read.exponent -= if after_point { 4 } else { 0 };
+            if read.mantissa.leading_zeros() >= 4 {
+                read.mantissa = read.mantissa << 4 | u128::from(digit);
+            } else {
+                read.is_inexact |= digit != 0;
+                read.exponent += 4;
+            }
+        } else if byte == b'.' && !after_point {
+            after_point = true;
+        } else {
+            break;
+        }
+        read.length += 1;
+    }
+    has_digit.then_some(read)
 }
 
 /// A decimal integer with a sign, limited to a size that no exponent needs.

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use larder::base::limits::FLUSHED_IN_PLACE_MAX;
+use larder::command::admin::flush::FLUSHED_IN_PLACE_MAX;
 use larder::redis_client::connection::fields_of;
 
 use support::client::Client;

@@ -7,7 +7,7 @@ use crate::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::core::spec::key_spec::{ACCESS, RW, UPDATE};
 use crate::data::access::{CreateMissing, KEY};
 use crate::data::hash::{edit_hash, hash_row};
-use larder_base::num::long_double::{self, DecimalAddError, ParsedDecimal, add_decimals};
+use crate::data::long_double::{self, DecimalAddError, ParsedDecimal, add_decimals};
 use larder_base::num::{IntegerText, parse_i64};
 use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;

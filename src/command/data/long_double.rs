@@ -13,7 +13,7 @@ use std::cmp::Ordering;
 use rustc_apfloat::ieee::{Double, X87DoubleExtended};
 use rustc_apfloat::{Float, FloatConvert, Round, Status};
 
-use crate::num::DOUBLE_TEXT_MAX;
+use larder_base::num::DOUBLE_TEXT_MAX;
 
 /// Decimals that Redis prints.
 const DECIMALS: u32 = 17;
@@ -126,43 +126,6 @@ fn with_bounded_digits(text: &str) -> Cow<'_, str> {
     String::from_utf8_lossy(&bytes).into_owned().into()
 }
 
-/// Hexadecimal digits before rounding: `mantissa × 2^exponent`.
-#[derive(Default)]
-pub struct HexDigits {
-    pub mantissa: u128,
-    pub exponent: i64,
-    /// Digits that the mantissa has no room for are not all zero.
-    pub is_inexact: bool,
-    /// Length of the digits with their point, in bytes.
-    pub length: usize,
-}
-
-/// Reads the hexadecimal digits at the start of `text`, with an optional point. `None` if there is
-/// no digit.
-pub fn read_hex_digits(text: &[u8]) -> Option<HexDigits> {
-    let mut read = HexDigits::default();
-    let mut after_point = false;
-    let mut has_digit = false;
-    for &byte in text {
-        if let Some(digit) = char::from(byte).to_digit(16) {
-            has_digit = true;
-            read.exponent -= if after_point { 4 } else { 0 };
-            if read.mantissa.leading_zeros() >= 4 {
-                read.mantissa = read.mantissa << 4 | u128::from(digit);
-            } else {
-                read.is_inexact |= digit != 0;
-                read.exponent += 4;
-            }
-        } else if byte == b'.' && !after_point {
-            after_point = true;
-        } else {
-            break;
-        }
-        read.length += 1;
-    }
-    has_digit.then_some(read)
-}
-
 /// The order of numbers, in which -0 is below 0.
 impl Ord for LongDouble {
     fn cmp(&self, other: &Self) -> Ordering {
@@ -262,8 +225,8 @@ mod tests {
     use super::{
         DecimalAddError, LongDouble, ParsedDecimal, SIGNIFICANT_DIGITS_MAX, add_decimals, parse,
     };
-    use crate::clock::Clock;
-    use crate::rng::Rng;
+    use larder_base::clock::Clock;
+    use larder_base::rng::Rng;
     use std::io::{Read, Write};
     use std::os::unix::net::UnixStream;
     use std::process::{Child, Command, Stdio};
