@@ -66,7 +66,7 @@ pub use crate::link::socket::LinkSocket;
 pub use crate::pipeline::Pipeline;
 pub use crate::plan::RemoteBlockingCommand;
 pub use crate::pool::UpstreamPool;
-pub use crate::remote_blocking::reservation::{give_back, reserve};
+pub use crate::remote_blocking::popped_elements::{give_back, reserve};
 use larder_hub::clients::write_order::Overdue;
 
 /// Does the background work of a worker, as long as that runs. One worker of a node with a gateway

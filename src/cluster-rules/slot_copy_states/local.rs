@@ -13,7 +13,7 @@ use super::machine::{ForbiddenTransition, StateMachine};
 pub enum LocalCopy {
     /// There is none. The node may own the slot, or still purge its keys.
     #[default]
-    Absent,
+    NoCopy,
     /// The node has given the slot back for lack of a copy, and has not copied it since (R18).
     GivenBack,
     /// A first copy is under way.
@@ -114,22 +114,22 @@ impl StateMachine for LocalCopy {
             (Self::Partial | Self::Complete, LocalEvent::Release { is_in_sync: false }) => {
                 Self::Outdated
             }
-            (_, LocalEvent::Discard) if self.is_current() => Self::Absent,
-            (Self::Outdated, LocalEvent::Purge) => Self::Absent,
+            (_, LocalEvent::Discard) if self.is_current() => Self::NoCopy,
+            (Self::Outdated, LocalEvent::Purge) => Self::NoCopy,
             (Self::Partial | Self::Outdated, LocalEvent::TakeOver) => {
                 return Err(ForbiddenTransition {
                     from: self,
                     to: Self::Complete,
                 });
             }
-            (_, LocalEvent::TakeOver) => Self::Absent,
-            (Self::Absent, LocalEvent::GiveBack) => Self::GivenBack,
+            (_, LocalEvent::TakeOver) => Self::NoCopy,
+            (Self::NoCopy, LocalEvent::GiveBack) => Self::GivenBack,
             _ => self,
         })
     }
 
     fn fallback(self) -> Self {
-        Self::Absent
+        Self::NoCopy
     }
 
     /// The keys must be purged.

@@ -13,7 +13,7 @@ use super::machine::{ForbiddenTransition, StateMachine};
 pub enum CopyState {
     /// There is no copy that matters. A first copy may be under way.
     #[default]
-    Absent,
+    NoCopy,
     /// The stream has the slot, and replies wait for the replica (R7).
     Counted,
     /// The primary waits until the replica has the writes from before it was counted.
@@ -172,12 +172,12 @@ impl CopyState {
             _ if is_listed && self.is_counted() => Self::InSync,
             _ if is_listed => Self::Inherited,
             // A copy belongs to one epoch (R5).
-            _ if !is_same_epoch || !is_present => Self::Absent,
+            _ if !is_same_epoch || !is_present => Self::NoCopy,
             // Any later decision on the slot voids the proposal. Until then it may still add the
             // replica.
             Self::Proposed if !is_undecided => Self::Ready,
             Self::Counted | Self::CatchingUp | Self::Ready | Self::Proposed => self,
-            _ => Self::Absent,
+            _ => Self::NoCopy,
         }
     }
 }
@@ -217,14 +217,14 @@ impl StateMachine for CopyState {
             // A stalled replica will not be proposed, and would only delay the replies. It starts
             // again afterwards, because it may lack a write that was acknowledged in between.
             (
-                Self::Absent | Self::Counted | Self::CatchingUp | Self::Ready,
+                Self::NoCopy | Self::Counted | Self::CatchingUp | Self::Ready,
                 CopyEvent::Stream {
                     is_in_stream,
                     is_stalled,
                     is_planned,
                 },
-            ) if !is_in_stream || is_stalled || !is_planned => Self::Absent,
-            (Self::Absent, CopyEvent::Stream { .. }) => Self::Counted,
+            ) if !is_in_stream || is_stalled || !is_planned => Self::NoCopy,
+            (Self::NoCopy, CopyEvent::Stream { .. }) => Self::Counted,
             (Self::Counted, CopyEvent::LogsMarked) => Self::CatchingUp,
             (Self::CatchingUp, CopyEvent::MarkReached) => Self::Ready,
             (_, CopyEvent::Propose) if self.may_be_proposed() => Self::Proposed,

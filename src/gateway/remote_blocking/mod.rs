@@ -3,14 +3,14 @@
 //!
 //! A dedicated upstream delays no other request and is kept for the client's next blocking command.
 //! When the client disconnects, the upstream is closed and the other node removes it from its
-//! queues. An element that is popped before that node notices [returns](reservation).
+//! queues. An element that is popped before that node notices [returns](popped_elements).
 //!
 //! CLIENT UNBLOCK is forwarded, and the other node's answer
 //! is the client's reply. So an element that was just popped is not lost.
 //!
 //! Bound: one such upstream for each gateway client.
 
-pub(crate) mod reservation;
+pub(crate) mod popped_elements;
 
 use std::rc::Rc;
 use std::sync::Arc;

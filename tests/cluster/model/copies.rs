@@ -172,7 +172,7 @@ impl Copies {
         let table = state.table;
         // The primary has a separate state for each process.
         if table.joined_at != state.known.joined_at {
-            state.copy = CopyState::Absent;
+            state.copy = CopyState::NoCopy;
             state.comparison = None;
         }
         let before = std::mem::replace(&mut state.known, table);
@@ -274,7 +274,7 @@ impl Model for Copies {
             copy: if is_in_sync {
                 CopyState::InSync
             } else {
-                CopyState::Absent
+                CopyState::NoCopy
             },
             arrival: if is_hand_over {
                 Arrival::Announced

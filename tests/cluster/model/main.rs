@@ -470,19 +470,19 @@ fn the_states_of_a_copy_keep_each_acknowledged_write() {
 #[test]
 fn a_wrong_transition_of_a_copy_is_found() {
     use CopyState::{
-        Absent, CatchingUp, Comparing, Counted, Detached, InSync, Inherited, Missed, Proposed,
+        CatchingUp, Comparing, Counted, Detached, InSync, Inherited, Missed, NoCopy, Proposed,
         Ready, Resumed, Unusable,
     };
     for mistake in [
-        [Absent, Counted, Ready],
-        [Absent, Inherited, Absent],
+        [NoCopy, Counted, Ready],
+        [NoCopy, Inherited, NoCopy],
         [Counted, CatchingUp, Ready],
         [Ready, Proposed, Ready],
         [Proposed, InSync, Ready],
-        [InSync, Detached, Absent],
-        [Inherited, Detached, Absent],
+        [InSync, Detached, NoCopy],
+        [Inherited, Detached, NoCopy],
         [Detached, Missed, Detached],
-        [Detached, Unusable, Absent],
+        [Detached, Unusable, NoCopy],
         [Detached, Resumed, InSync],
         [Resumed, Comparing, InSync],
         [Comparing, Resumed, InSync],

@@ -301,7 +301,7 @@ impl InSyncSets {
                 SlotSet::default()
             };
 
-            // The event below makes an unlisted copy `Absent`, so this check comes before it.
+            // The event below makes an unlisted copy `NoCopy`, so this check comes before it.
             if !replica
                 .states
                 .slots(CopyState::is_detached)
