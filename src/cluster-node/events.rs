@@ -16,7 +16,7 @@ use larder_cluster_rules::slot_set::SlotSet;
 use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
 use larder_hub::cluster::NodeState;
 use larder_hub::events::key_estimates::KeyEstimates;
-use larder_hub::events::losses::LossWatch;
+use larder_hub::events::losses::lost_slots;
 use larder_hub::events::slots::SlotWatch;
 use larder_hub::events::{Event, EventKind, members, paths};
 use larder_hub::stats::cluster::{Announcement, NodeTotals, add};
@@ -38,7 +38,6 @@ pub(crate) async fn follow_tables(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
     let mut before: Arc<SlotTable> = Arc::default();
     let mut slots = SlotWatch::default();
-    let mut losses = LossWatch::default();
     let mut keys = KeyEstimates::from_runs(&node.hub().events.subscribe_to_losses().borrow().keys);
     let mut next_count = pin!(tick::within(Duration::ZERO));
 
@@ -49,13 +48,8 @@ pub(crate) async fn follow_tables(node: Arc<Node>) {
                 node.hub().events.record(event);
             }
 
-            // Until a restarted node has joined again, the table lists its earlier process.
-            if table.member(node.id()).is_some() && !table.lists(node.process()) {
-                losses.note_restart();
-            }
-            for (version, lost) in
-                losses.losses(&before, &table, known_version(&node, &before, &table))
-            {
+            let since = known_version(&node, &before, &table);
+            for (version, lost) in lost_slots(&before, &table, since) {
                 let text = format!(
                     "the cluster lost {}, because no node had a copy",
                     keys.describe(&table, &lost, UNKNOWN_KEYS)

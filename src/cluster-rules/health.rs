@@ -461,6 +461,7 @@ mod tests {
             target: 0,
             epoch: TableVersion(1),
             continues: TableVersion::NONE,
+            has_lost_keys: false,
             in_sync: NO_REPLICAS,
             decided_at: TableVersion(1),
         };

@@ -15,6 +15,7 @@ pub(super) const UNOWNED: SlotRange = SlotRange {
     target: NO_OWNER,
     epoch: TableVersion::NONE,
     continues: TableVersion::NONE,
+    has_lost_keys: false,
     in_sync: NO_REPLICAS,
     decided_at: TableVersion::NONE,
 };
@@ -32,6 +33,7 @@ impl SlotRange {
             owner,
             epoch: version,
             continues,
+            has_lost_keys: continues != self.epoch,
             in_sync: NO_REPLICAS,
             decided_at: version,
             ..self

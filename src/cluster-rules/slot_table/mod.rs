@@ -71,6 +71,9 @@ pub struct SlotRange {
     /// Epoch whose keys the owner took over, in a hand-over or a failover; [`TableVersion::NONE`]
     /// if the slots started empty.
     pub continues: TableVersion,
+    /// Whether the slots lost their keys when this epoch began. Their first epoch starts empty,
+    /// too, but loses none.
+    pub has_lost_keys: bool,
     /// Members that have all acknowledged writes, as ascending indices into [`SlotTable::members`].
     /// The owner is not among them. Unused places have [`NO_OWNER`].
     #[serde(with = "in_sync::encoding")]

@@ -28,60 +28,28 @@ pub struct LossRecord {
     pub losses: Vec<Event>,
 }
 
-/// Finds the losses in a sequence of slot tables.
-#[derive(Default)]
-pub struct LossWatch {
-    /// The earliest epoch of a hash slot in any table. The first placement starts all slots empty,
-    /// too, and loses none.
-    first_epoch: Option<TableVersion>,
-}
-
-impl LossWatch {
-    /// Notes that this node has restarted. It may have served keys by a table that it does not see
-    /// again. So from now on, a slot that starts empty is a loss, and never the first placement.
-    pub fn note_restart(&mut self) {
-        self.first_epoch = Some(TableVersion::FIRST);
+/// The slots that have lost their keys after the version `since`, by the version that has caused
+/// it. The node may have skipped tables between `before` and `after`.
+pub fn lost_slots(
+    before: &SlotTable,
+    after: &SlotTable,
+    since: TableVersion,
+) -> BTreeMap<TableVersion, SlotSet> {
+    let mut losses: BTreeMap<TableVersion, SlotSet> = BTreeMap::new();
+    for range in &after.ranges {
+        if range.has_lost_keys && range.epoch > since {
+            let lost = losses.entry(range.epoch).or_default();
+            lost.insert_range(range.start, range.end);
+        }
     }
 
-    /// The used slots that have started empty after the version `since`, by the version that has
-    /// caused it.
-    pub fn losses(
-        &mut self,
-        before: &SlotTable,
-        after: &SlotTable,
-        since: TableVersion,
-    ) -> BTreeMap<TableVersion, SlotSet> {
-        let epochs = after
-            .hash_ranges()
-            .iter()
-            .map(|range| range.epoch)
-            .filter(|epoch| *epoch != TableVersion::NONE);
-        self.first_epoch = epochs.chain(self.first_epoch).min();
-        let mut losses: BTreeMap<TableVersion, SlotSet> = BTreeMap::new();
-        for range in after
-            .ranges
-            .iter()
-            .filter(|range| range.epoch > since && range.continues == TableVersion::NONE)
-        {
-            let was_used = match range.is_database() {
-                true => before.range_containing(range.start).is_some(),
-                false => Some(range.epoch) > self.first_epoch,
-            };
-            if was_used {
-                losses
-                    .entry(range.epoch)
-                    .or_default()
-                    .insert_range(range.start, range.end);
-            }
-        }
-        // A recovery may continue from a table that is older than a database.
-        let forgotten = before.used_databases().without(&after.used_databases());
-        if !forgotten.is_empty() && after.version > since {
-            let lost = losses.entry(after.version).or_default();
-            *lost = lost.union(&forgotten);
-        }
-        losses
+    // A recovery may continue from a table that is older than a database.
+    let forgotten = before.used_databases().without(&after.used_databases());
+    if !forgotten.is_empty() && after.version > since {
+        let lost = losses.entry(after.version).or_default();
+        *lost = lost.union(&forgotten);
     }
+    losses
 }
 
 /// One line on the latest loss of the last day among the events, which are ordered by time.
@@ -100,29 +68,26 @@ pub fn describe_recent(events: &[Event], now: UnixTime) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::LossWatch;
-    use larder_cluster_rules::slot_table::examples::{fail, lose, member, new_cluster, replicated};
-    use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
+    use super::lost_slots;
+    use larder_base::slot::SLOT_COUNT;
+    use larder_cluster_rules::slot_table::examples::{
+        commit, fail, lose, member, new_cluster, replicated,
+    };
+    use larder_cluster_rules::slot_table::{
+        Member, NewDatabase, SlotTable, TableChange, TableVersion,
+    };
 
     #[test]
     fn only_used_slots_without_a_copy_are_lost() {
         let first = new_cluster(2, 0);
-        let mut watch = LossWatch::default();
-        assert!(
-            watch
-                .losses(&SlotTable::default(), &first, TableVersion::NONE)
-                .is_empty()
-        );
+        assert!(lost_slots(&SlotTable::default(), &first, TableVersion::NONE).is_empty());
+
         let mut second = first.clone();
         lose(&mut second, 1);
         let lost = first.owned_slots(member(1).id);
-        assert!(
-            watch
-                .losses(&first, &second, first.version)
-                .into_values()
-                .eq([lost.clone()])
-        );
-        let at_start = LossWatch::default().losses(&SlotTable::default(), &second, first.version);
+        let found = lost_slots(&first, &second, first.version);
+        assert!(found.into_values().eq([lost.clone()]));
+        let at_start = lost_slots(&SlotTable::default(), &second, first.version);
         assert!(
             at_start.into_values().eq([lost]),
             "the first table of a process shows it, too"
@@ -131,30 +96,30 @@ mod tests {
         let first = replicated(2, 1);
         let mut second = first.clone();
         fail(&mut second, &[1]);
-        assert!(
-            LossWatch::default()
-                .losses(&first, &second, first.version)
-                .is_empty()
-        );
+        assert!(lost_slots(&first, &second, first.version).is_empty());
     }
 
     #[test]
-    fn a_restarted_node_finds_a_total_loss_without_the_table_before_it() {
+    fn a_total_loss_is_found_without_the_table_before_it() {
         let mut table = new_cluster(1, 0);
-        let placed_at = table.version;
-        table.version = placed_at.next();
-        for range in &mut table.ranges {
-            range.epoch = table.version;
-        }
+        let database = NewDatabase {
+            slot: SLOT_COUNT as u16,
+            owner: member(0).id,
+            replicas: Vec::new(),
+            known: table.version,
+        };
+        commit(&mut table, &TableChange::PlaceDatabase(database));
+        let unseen = SlotTable::default();
+        assert!(lost_slots(&unseen, &table, TableVersion::NONE).is_empty());
 
-        let losses = |mut watch: LossWatch| watch.losses(&SlotTable::default(), &table, placed_at);
-        let lost = table.owned_slots(member(0).id).hash_part();
-        let mut restarted = LossWatch::default();
-        restarted.note_restart();
-        assert!(losses(restarted).into_values().eq([lost]));
-        assert!(
-            losses(LossWatch::default()).is_empty(),
-            "to a new node, it is the first placement"
-        );
+        let owned = table.owned_slots(member(0).id);
+        let known = table.version;
+        let restarted = Member {
+            incarnation: 2,
+            ..member(0)
+        };
+        commit(&mut table, &TableChange::Join(restarted));
+        assert_eq!(owned.database_part().len(), 1);
+        assert!(lost_slots(&unseen, &table, known).into_values().eq([owned]));
     }
 }

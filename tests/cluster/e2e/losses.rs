@@ -147,6 +147,47 @@ fn a_loss_at_the_start_is_counted_and_stays_in_the_status_over_a_restart() {
 }
 
 #[test]
+fn a_restart_before_the_slots_have_owners_is_no_loss() {
+    const VOTER_ONLY: &[&str] = &["--cluster-weight", "0"];
+    let mut cluster = Cluster::prepare(&[PORTS, UNREPLICATED].concat());
+    let voter = cluster.add_address();
+    cluster.run_with_flags(voter, 1, VOTER_ONLY);
+    let has_lease = |cluster: &Cluster| {
+        let left_ms = cluster.info(voter, "cluster_lease_ms");
+        left_ms.parse::<u64>().is_ok_and(|left_ms| left_ms > 0)
+    };
+    cluster.wait("the cluster exists", || has_lease(&cluster));
+    assert_eq!(cluster.stop(voter), Some(0));
+
+    cluster.run_with_flags(voter, 1, VOTER_ONLY);
+    cluster.wait("the node has joined again", || has_lease(&cluster));
+    cluster.join();
+    cluster.wait_ok();
+
+    // A node records events in the order of the tables. So once it lists this join, it has dealt
+    // with the first placement.
+    cluster.join();
+    let overview = overview_when(
+        &mut cluster.connect(voter),
+        "the join is listed",
+        |overview| {
+            overview
+                .events
+                .iter()
+                .any(|event| event.text.ends_with("joined; the cluster has 3 nodes"))
+        },
+    );
+    assert!(
+        overview
+            .events
+            .iter()
+            .all(|event| event.kind != EventKind::KeysLost),
+        "{:?}",
+        overview.events
+    );
+}
+
+#[test]
 #[ignore = "nightly"]
 fn the_keys_of_a_node_that_misses_a_restart_of_all_are_known_from_before() {
     let mut cluster = start_filled(

@@ -82,6 +82,7 @@ impl Table {
         table.unplaced_since = table.unplaced_since.and(Some(TableVersion::NONE));
         for range in &mut table.ranges {
             range.decided_at = TableVersion::NONE;
+            range.has_lost_keys = false;
             range.epoch = TableVersion::FIRST;
             let is_continued = range.start == SLOT && range.continues != TableVersion::NONE;
             range.continues = TableVersion(u64::from(is_continued));
