@@ -12,7 +12,7 @@
 //! Kind 0 is a compressed string or hash. It is never raw, and sets that bit only because a first
 //! byte of 0 marks a free cell.
 //!
-//! The [attributes](mod@attributes) lie in the slack, so a read of key or value does not look at
+//! The [attributes](string_attributes) lie in the slack, so a read of key or value does not look at
 //! them.
 
 use std::ops::Range;
