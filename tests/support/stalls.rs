@@ -101,8 +101,9 @@ impl Stage {
         }
 
         let mut reader = self.connect(self.entrance);
-        let mut pool = self.pool(self.entrance, POOLED + SURPLUS);
+        let mut pool = self.pool(self.entrance, POOLED + SURPLUS + 1);
         let stall = self.begin(slow, &mut pool);
+        let mut timeout = self.timeout(&mut pool);
         pool.by_worker[1].truncate(POOLED);
 
         let attempts = ROUTES.map(<[Place]>::len).into_iter().max();
@@ -110,7 +111,7 @@ impl Stage {
             for writer in &mut writers {
                 writer.attempt(attempt, self, &mut pool);
             }
-            thread::sleep(TIMEOUT);
+            timeout.pass();
         }
         stall.end();
 
@@ -174,8 +175,9 @@ impl Stage {
     /// connections, and leaves those, too. Panics unless all writes run in their order.
     pub fn assert_leavers_keep_their_order(&self, lead: Lead) {
         let mut reader = self.connect(self.entrance);
-        let mut pool = self.pool(self.entrance, 12);
+        let mut pool = self.pool(self.entrance, 13);
         let stall = self.begin(SlowCommand::ReadingScriptOnTheirSlot, &mut pool);
+        let mut timeout = self.timeout(&mut pool);
 
         // The bits of a client's number choose the workers of its three connections.
         let keys = [0, 1, 2, 3, 4, 5, 6, 7].map(|bits| format!("{{{}}}:{lead:?}:{bits}", self.tag));
@@ -194,7 +196,7 @@ impl Stage {
                 }
                 clients.push(client);
             }
-            thread::sleep(TIMEOUT);
+            timeout.pass();
         }
         stall.end();
 
@@ -204,6 +206,18 @@ impl Stage {
             });
             assert_eq!(reader.cmd(&["GET", &key]).text(), "012", "{key}");
         }
+    }
+
+    /// At a gateway, this takes one connection of each worker out of the pool.
+    fn timeout(&self, pool: &mut Pool) -> Timeout {
+        let mut probes = Vec::new();
+        // On a single server, the slow command holds up one of these workers.
+        if self.entrance != self.owner {
+            for pooled in &mut pool.by_worker {
+                probes.push(pooled.pop().expect("a connection").client);
+            }
+        }
+        Timeout { probes }
     }
 
     fn connect(&self, address: SocketAddr) -> Client {
@@ -305,6 +319,29 @@ impl Pool {
         let pooled = self.by_worker[worker].pop().expect("a connection");
         self.taken_ids.push(pooled.id);
         pooled.client
+    }
+}
+
+/// The clients' timeout, counted while their gateway runs.
+///
+/// No order is promised if the clients' own node stands still for their whole timeout. On a busy
+/// machine, a plain sleep would test that case at times.
+struct Timeout {
+    /// A connection to each worker of the gateway.
+    probes: Vec<Client>,
+}
+
+impl Timeout {
+    fn pass(&mut self) {
+        self.await_workers();
+        thread::sleep(TIMEOUT);
+        self.await_workers();
+    }
+
+    fn await_workers(&mut self) {
+        for probe in &mut self.probes {
+            probe.check("PING", "PONG");
+        }
     }
 }
 
