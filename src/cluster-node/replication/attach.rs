@@ -1,7 +1,10 @@
 //! Keeps a replica attached: requests its streams, opens their links, and offers it this node's
 //! dictionary for compression.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -77,7 +80,7 @@ pub(crate) async fn keep_attached(node: Arc<Node>, to: NodeProcess) {
 
     while is_current(&node, to, &closed) {
         let attached_at = node.clock().mono_time();
-        if !attach(&node, to).await {
+        if !attach_while_current(&node, to, &closed).await {
             sleep(RETRY).await;
             continue;
         }
@@ -105,6 +108,20 @@ fn is_current(node: &Node, to: NodeProcess, closed: &Arc<Notify>) -> bool {
     node.streams()
         .close_signal(to)
         .is_some_and(|current| Arc::ptr_eq(&current, closed))
+}
+
+/// As [`attach`], but drops the attempt if the streams with this signal have ended.
+async fn attach_while_current(node: &Node, to: NodeProcess, closed: &Arc<Notify>) -> bool {
+    let mut attempt = pin!(attach(node, to));
+    poll_fn(|cx| {
+        // The replica may have returned since, and have new streams. A late failure would mark
+        // those as disconnected although they are open, and so hold up their writes for good.
+        if !is_current(node, to, closed) {
+            return Poll::Ready(false);
+        }
+        attempt.as_mut().poll(cx)
+    })
+    .await
 }
 
 /// Attaches a replica. Returns whether it has accepted that.
