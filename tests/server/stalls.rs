@@ -5,7 +5,7 @@ use std::thread;
 
 use support::client::{Client, encode};
 use support::server::{Server, wait_until};
-use support::stalls::{Lead, SlowCommand, Stage, TIMEOUT, UNTIL_RELEASED};
+use support::stalls::{Lead, SlowCommand, Stage, TIMEOUT, Timeout, UNTIL_RELEASED};
 
 /// Runs `check` on a new server.
 fn on_a_server(check: impl FnOnce(&Stage)) {
@@ -186,7 +186,9 @@ fn a_shutdown_lets_no_write_overtake_that_of_a_client_that_has_left() {
     let script = encode(&["EVAL_RO", "while true do end", "0"]);
     leaver.send_raw(&[script, encode(&["SET", "k", "old"])].concat());
     await_blocked(&mut control, 1);
-    thread::sleep(TIMEOUT);
+    // The two workers have one connection each, so each gets one of the probes.
+    let probes = vec![server.connect(), server.connect()];
+    Timeout { probes }.pass();
     drop(leaver);
 
     let mut writer = server.connect();

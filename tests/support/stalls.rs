@@ -322,17 +322,18 @@ impl Pool {
     }
 }
 
-/// The clients' timeout, counted while their gateway runs.
+/// The clients' timeout, counted while the workers of their node run.
 ///
 /// No order is promised if the clients' own node stands still for their whole timeout. On a busy
 /// machine, a plain sleep would test that case at times.
-struct Timeout {
-    /// A connection to each worker of the gateway.
-    probes: Vec<Client>,
+pub struct Timeout {
+    /// A connection to each of these workers.
+    pub probes: Vec<Client>,
 }
 
 impl Timeout {
-    fn pass(&mut self) {
+    /// Lets the timeout pass. Each worker answers a request before and after it.
+    pub fn pass(&mut self) {
         self.await_workers();
         thread::sleep(TIMEOUT);
         self.await_workers();
