@@ -327,7 +327,7 @@ impl Pool {
 /// No order is promised if the clients' own node stands still for their whole timeout. On a busy
 /// machine, a plain sleep would test that case at times.
 pub struct Timeout {
-    /// A connection to each of these workers.
+    /// One connection to each worker that must have run. Without any, the timeout is a plain sleep.
     pub probes: Vec<Client>,
 }
 

@@ -33,6 +33,7 @@ impl SlotRange {
             owner,
             epoch: version,
             continues,
+            // Both are `NONE` for slots that have never had an owner, so those lose nothing.
             has_lost_keys: continues != self.epoch,
             in_sync: NO_REPLICAS,
             decided_at: version,
