@@ -183,10 +183,7 @@ impl Pipeline {
                     // the last one, and gets a new hold. But the command must end after its
                     // timeout, also if each attempt meets a silent node. So once that timeout has
                     // passed, the hold counts from it.
-                    let overdue = remote_block
-                        .deadline()
-                        .map(|end| worker.state.unix_time().since(end));
-                    part.held_since = overdue.map(|overdue| now - overdue);
+                    part.held_since = remote_block.deadline().map(|end| end.min(now));
                     part.redirects = 0;
                 }
             }

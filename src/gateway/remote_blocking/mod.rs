@@ -23,7 +23,7 @@ use crate::pending::{PartState, PendingRequest};
 use crate::plan::{CLIENT_ID_REQUEST, RemoteBlockingCommand, read_integer, unblock_request};
 use crate::pool::UpstreamPool;
 use crate::upstream::{Purpose, Upstream, UpstreamKey};
-use larder_base::clock::UnixTime;
+use larder_base::clock::{RunTime, UnixTime};
 use larder_cluster_rules::gateway_request_order::{LinkId, Order, PartId};
 use larder_command::acl;
 use larder_command::acl::check::AclRequest;
@@ -146,6 +146,8 @@ impl RemoteWaiter {
 pub(crate) struct RemoteBlock {
     waiter: RemoteWaiter,
     command: RemoteBlockingCommand,
+    /// The command's deadline on the clock of holds, which stops while this node stands still.
+    deadline: Option<RunTime>,
     /// Requests for the last ids that `$` stands for in XREAD, by argument index.
     last_id_requests: Vec<(usize, Rc<UpstreamCall>)>,
     /// Argument of CLIENT UNBLOCK, if the wait must end.
@@ -165,9 +167,15 @@ impl RemoteBlock {
         client
             .last_command
             .store(command.command.id as u32, Ordering::Relaxed);
+
+        let worker = &context.worker;
+        let deadline = command
+            .deadline
+            .map(|end| worker.hub.run_time() + end.since(worker.state.unix_time()));
         Box::new(Self {
-            waiter: RemoteWaiter::register(&context.worker.hub, client),
+            waiter: RemoteWaiter::register(&worker.hub, client),
             command,
+            deadline,
             last_id_requests: Vec::new(),
             unblock_reason: None,
             unblock_request: None,
@@ -176,9 +184,9 @@ impl RemoteBlock {
         })
     }
 
-    /// Time at which the command's timeout expires.
-    pub(crate) fn deadline(&self) -> Option<UnixTime> {
-        self.command.deadline
+    /// Time at which this node has run for the whole timeout of the command.
+    pub(crate) fn deadline(&self) -> Option<RunTime> {
+        self.deadline
     }
 
     /// Sends the command with its remaining timeout.

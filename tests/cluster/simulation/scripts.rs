@@ -185,6 +185,10 @@ pub const SCRIPTS: &[Script] = &[
     script!(gateway::a_freeze_of_all_nodes_is_only_a_delay, 8),
     script!(gateway::a_script_that_meets_a_freeze_runs_to_its_end, 4),
     script!(
+        gateway::a_timeout_that_passes_in_a_freeze_causes_no_error,
+        4
+    ),
+    script!(
         gateway::a_node_that_is_cut_off_sends_its_cluster_clients_away,
         4
     ),

@@ -225,6 +225,44 @@ pub fn a_freeze_of_all_nodes_is_only_a_delay(seed: u64) {
     freeze_busy_clients(seed, 3);
 }
 
+/// The timeouts of the blocked clients pass in the freeze. That is no time for which the gateway has
+/// held their requests, so it must not take the owner for unavailable, for them or for others.
+pub fn a_timeout_that_passes_in_a_freeze_causes_no_error(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    for advances_timers in [true, false] {
+        let freeze = Freeze {
+            for_ms: 60_000,
+            advances_timers,
+        };
+        let mut blocked = Vec::new();
+        let mut readers = Vec::new();
+        for way in scenario.ways() {
+            let key = format!("{}none", scenario.prefix_of(way));
+            for command in [
+                format!("BLPOP {key} 2"),
+                format!("XREAD BLOCK 2000 STREAMS {key} $"),
+            ] {
+                let mut client = scenario.connect_to(way.node, way.port);
+                client.send(&command);
+                blocked.push((way, client));
+            }
+            readers.push((way, scenario.connect_to(way.node, way.port), key));
+        }
+        scenario.world.pass(1_000);
+
+        freeze.happen();
+        for (_, reader, key) in &mut readers {
+            reader.send(&format!("GET {key}"));
+        }
+
+        let readers = readers.into_iter().map(|(way, reader, _)| (way, reader));
+        for (way, mut client) in blocked.into_iter().chain(readers) {
+            assert_eq!(scenario.reply(&mut client), "nil", "{freeze:?}, {way:?}");
+        }
+        scenario.assert_no_failover(freeze);
+    }
+}
+
 /// The script runs alone, and between two writes of a transaction.
 pub fn a_script_that_meets_a_freeze_runs_to_its_end(seed: u64) {
     let mut scenario = Scenario::new(seed);
