@@ -335,9 +335,10 @@ impl WorkerContext {
                     "did not authenticate within auth-timeout",
                 );
             }
-            if is_late || client.has(flag::CLOSING) && idle > CLOSE_LINGER {
+            let lingers = client.has(flag::CLOSING) && idle > CLOSE_LINGER;
+            if is_late {
                 client.kill();
-            } else if can_time_out && idle > timeout {
+            } else if lingers || can_time_out && idle > timeout {
                 client.signal(signal::IDLE);
             } else if client.exceeds_output_limit(
                 client.unsent_bytes(),

@@ -119,7 +119,7 @@ pub mod signal {
     pub const RESUME: u32 = 1 << 3;
     /// Set together with KILL: the output buffer limit was exceeded.
     pub const OVERFLOW: u32 = 1 << 4;
-    /// The client was idle for longer than `timeout`: close unless a request is in progress.
+    /// The client was idle for too long: close unless it waits for the server.
     pub const IDLE: u32 = 1 << 5;
     /// Read no further request, and close after the replies to the present ones.
     pub const CLOSE: u32 = 1 << 6;

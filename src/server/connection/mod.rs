@@ -379,13 +379,9 @@ impl Connection {
         if signals & signal::KILL != 0 {
             self.movable.state = ConnectionState::Aborted;
         }
-        // A client that waits for another node or for work that it has begun is not idle.
-        if signals & signal::IDLE != 0
-            && !self.awaits_remote_replies()
-            && self.movable.session.progress().is_none()
-        {
+        if signals & signal::IDLE != 0 && !self.awaits_server() {
             debug!(
-                "closing {}: it was idle for longer than `timeout`",
+                "closing {}: it was idle for too long",
                 self.guard.client.peer
             );
             self.movable.state = ConnectionState::Aborted;
@@ -399,6 +395,17 @@ impl Connection {
         if signals & signal::RESUME != 0 {
             self.end_pause();
         }
+    }
+
+    /// Whether the client waits for a held reply, for another node or for work that it has begun.
+    /// It is not idle then.
+    fn awaits_server(&self) -> bool {
+        // Unsent replies that are not held wait for the client, whatever follows them.
+        if self.movable.unsent.is_some() {
+            return self.movable.held.is_some();
+        }
+        self.movable.state != ConnectionState::Discarding
+            && (self.awaits_remote_replies() || self.movable.session.progress().is_some())
     }
 
     /// Decides whether to close or to wait when the socket has no input.

@@ -183,6 +183,7 @@ pub const SCRIPTS: &[Script] = &[
     script!(gateway::a_silent_link_to_a_member_causes_no_error, 2),
     script!(gateway::a_freeze_of_the_only_node_is_only_a_delay, 2),
     script!(gateway::a_freeze_of_all_nodes_is_only_a_delay, 8),
+    script!(gateway::a_client_whose_reply_is_held_is_not_idle, 4),
     script!(gateway::a_script_that_meets_a_freeze_runs_to_its_end, 4),
     script!(
         gateway::a_timeout_that_passes_in_a_freeze_causes_no_error,

@@ -9,8 +9,9 @@ use larder::config::Config;
 
 use super::connection::Port;
 use super::{CLOSED, DELIVERY_MS, FREEZE_MS, Scenario};
-use crate::SETTLE_MS;
+use crate::freezes::Freeze;
 use crate::host::NODE_TIMEOUT_MS;
+use crate::{SETTLE_MS, case_of};
 
 impl Scenario {
     /// Freezes the other nodes, and waits until the lease of the first survivor has ended.
@@ -57,6 +58,48 @@ pub fn requests_wait_until_their_node_has_a_lease_again(seed: u64) {
         for expected in replies {
             assert_eq!(scenario.reply(&mut client), *expected, "{lines}");
         }
+    }
+}
+
+/// A freeze makes the wait longer than `timeout`, and than the time that a closing client gets.
+pub fn a_client_whose_reply_is_held_is_not_idle(seed: u64) {
+    // A worker checks a part of its clients at a time, and must meet some before and after it.
+    const CLIENTS: usize = 20;
+    const BEFORE_MS: u64 = 700;
+    const AFTER_MS: u64 = 500;
+
+    let mut scenario = Scenario::new(seed);
+    let node = scenario.survivors[0];
+    let key = scenario.tag_of(node);
+    let port = case_of(seed, &Port::ALL);
+    let quits = case_of(seed / 2, &[true, false]);
+    scenario.check_at_survivor(&format!("SET {key} 1"), &["OK"]);
+    if !quits {
+        scenario.check_at_survivor("CONFIG SET timeout 10", &["OK"]);
+    }
+    let mut clients: Vec<_> = (0..CLIENTS)
+        .map(|_| scenario.connect_to(node, port))
+        .collect();
+    scenario.world.pass(DELIVERY_MS);
+
+    for other in scenario.world.all_except(&[node]) {
+        scenario.world.freeze(other, BEFORE_MS + AFTER_MS);
+    }
+    for client in &mut clients {
+        client.send(&format!("SET {key} 2"));
+        if quits {
+            client.send("QUIT");
+        }
+    }
+    scenario.world.pass(BEFORE_MS);
+    let freeze = Freeze {
+        for_ms: 60_000,
+        advances_timers: true,
+    };
+    freeze.happen();
+
+    for client in &mut clients {
+        assert_eq!(scenario.reply(client), "OK", "{port:?}, quits: {quits}");
     }
 }
 
