@@ -225,8 +225,8 @@ pub fn a_freeze_of_all_nodes_is_only_a_delay(seed: u64) {
     freeze_busy_clients(seed, 3);
 }
 
-/// The timeouts of the blocked clients pass in the freeze. That is no time for which the gateway has
-/// held their requests, so it must not take the owner for unavailable, for them or for others.
+/// The timeouts of blocked clients pass in the freeze. The gateway has not held their requests for
+/// that time, so it must not see an outage, neither for them nor for other clients.
 pub fn a_timeout_that_passes_in_a_freeze_causes_no_error(seed: u64) {
     let mut scenario = Scenario::new(seed);
     for advances_timers in [true, false] {
