@@ -77,19 +77,26 @@ impl Database {
                 .contains(self.slot)
     }
 
-    #[track_caller]
-    fn send(&mut self, line: &str) {
-        let reply = self.client.line(line);
+    /// Repeats the command while it must wait, as a connection does. On a busy machine, a write may
+    /// meet a replica that is late with its acknowledgements.
+    async fn send(&mut self, line: &str) {
+        let mut reply = None;
+        eventually("the command runs", || {
+            reply = self.client.try_line(line);
+            reply.is_some()
+        })
+        .await;
+
+        let reply = reply.expect("the command has run");
         assert!(!reply.is_error(), "{line:.40}: {reply}");
     }
 
     /// Sends a command with these arguments for each of some numbers, which replace `#`.
-    #[track_caller]
-    fn send_batch(&mut self, command: &str, args: &str, first: usize) {
+    async fn send_batch(&mut self, command: &str, args: &str, first: usize) {
         let args: Vec<String> = (first..first + BATCH)
             .map(|number| args.replace('#', &number.to_string()))
             .collect();
-        self.send(&format!("{command} {}", args.join(" ")));
+        self.send(&format!("{command} {}", args.join(" "))).await;
     }
 
     /// Waits as the connection does before it sends the replies until now.
@@ -198,21 +205,23 @@ fn each_write_waits_for_the_replica_and_reaches_its_database() {
             script,
         ] {
             for database in &mut databases {
-                database.send(
-                    &write.replace(
-                        '@',
-                        &SpreadDatabase::default()
-                            .database_of(database.slot)
-                            .to_string(),
-                    ),
-                );
+                database
+                    .send(
+                        &write.replace(
+                            '@',
+                            &SpreadDatabase::default()
+                                .database_of(database.slot)
+                                .to_string(),
+                        ),
+                    )
+                    .await;
                 database.replicated().await;
             }
         }
-        databases[0].send_batch("MSET", "key# v", 0);
+        databases[0].send_batch("MSET", "key# v", 0).await;
         databases[0].replicated().await;
-        databases[0].send("FLUSHDB");
-        databases[0].send("SET key0 later");
+        databases[0].send("FLUSHDB").await;
+        databases[0].send("SET key0 later").await;
         databases[0].replicated().await;
         assert_eq!(
             databases[0]
@@ -233,7 +242,7 @@ fn a_long_queue_is_replicated_by_its_changes_and_repaired_if_it_is_lost() {
         let pair = Pair::new().await;
         let mut database = Database::new(&pair, 1).await;
         for first in (0..100_000).step_by(BATCH) {
-            database.send_batch("RPUSH jobs", "job:#", first);
+            database.send_batch("RPUSH jobs", "job:#", first).await;
             yield_now().await;
         }
         database.replicated().await;
@@ -242,13 +251,13 @@ fn a_long_queue_is_replicated_by_its_changes_and_repaired_if_it_is_lost() {
             "LMOVE jobs active LEFT RIGHT",
             "BLPOP jobs 0",
         ] {
-            database.send(write);
+            database.send(write).await;
             let bytes = database.seal();
             assert!((1..20_000).contains(&bytes), "{write}: {bytes} bytes");
         }
         database.replicated().await;
         database.remove_at_replica("jobs");
-        database.send("RPUSH jobs last");
+        database.send("RPUSH jobs last").await;
         database.replicated().await;
     });
 }
@@ -261,15 +270,17 @@ fn a_replica_never_offers_a_part_of_a_long_transaction() {
         let pair = Pair::new().await;
         let mut database = Database::new(&pair, 1).await;
         for letter in ["a", "b"] {
-            database.send("MULTI");
+            database.send("MULTI").await;
             for number in 0..KEYS {
                 // Short values are encoded at once, and long ones in later changesets.
-                database.send(&format!(
-                    "SET key{number} {}",
-                    letter.repeat(1 + number % 2 * 30_000)
-                ));
+                database
+                    .send(&format!(
+                        "SET key{number} {}",
+                        letter.repeat(1 + number % 2 * 30_000)
+                    ))
+                    .await;
             }
-            database.send("EXEC");
+            database.send("EXEC").await;
             let is_written = |number: &usize| {
                 database.at_replica(&format!("key{number}"), |db, key| {
                     let value = db.peek(key).and_then(|found| db.plain_string(found));
@@ -328,7 +339,7 @@ fn a_burst_of_writes_during_a_copy_pauses_no_client() {
         let pair = Pair::new().await;
         let mut database = Database::new(&pair, 1).await;
         for first in (0..5_000).step_by(BATCH) {
-            database.send_batch("MSET", "key# old", first);
+            database.send_batch("MSET", "key# old", first).await;
         }
         database.replicated().await;
         let pauses = database.primary.hub().cluster.pause_times().count();
@@ -348,7 +359,7 @@ fn a_burst_of_writes_during_a_copy_pauses_no_client() {
         })
         .await;
         for first in (3_000..15_000).step_by(BATCH) {
-            database.send_batch("MSET", "key# new", first);
+            database.send_batch("MSET", "key# new", first).await;
         }
         database.replicated().await;
         assert_eq!(database.primary.hub().cluster.pause_times().count(), pauses);
@@ -366,7 +377,7 @@ fn a_long_list_lengthens_the_pause_of_the_comparison() {
         let pair = Pair::new().await;
         let mut database = Database::new(&pair, 1).await;
         for first in (0..60_000).step_by(BATCH) {
-            database.send_batch("RPUSH list", "#", first);
+            database.send_batch("RPUSH list", "#", first).await;
         }
         database.replicated().await;
 
@@ -381,7 +392,7 @@ fn a_diverged_copy_is_found_while_clients_write() {
         // The first replica lacks a key, and the second one has a key too many.
         let mut databases = [Database::new(&pair, 1).await, Database::new(&pair, 2).await];
         for database in &mut databases {
-            database.send("MSET first v second v");
+            database.send("MSET first v second v").await;
             database.replicated().await;
         }
         databases[0].remove_at_replica("first");
