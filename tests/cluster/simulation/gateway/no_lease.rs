@@ -63,10 +63,11 @@ pub fn requests_wait_until_their_node_has_a_lease_again(seed: u64) {
 
 /// A freeze makes the wait longer than `timeout`, and than the time that a closing client gets.
 pub fn a_client_whose_reply_is_held_is_not_idle(seed: u64) {
-    // A worker checks a part of its clients at a time, and must meet some before and after it.
-    const CLIENTS: usize = 20;
-    const BEFORE_MS: u64 = 700;
-    const AFTER_MS: u64 = 500;
+    // A worker checks one client every 100 ms, and must meet the same one before and after the
+    // freeze. Both times together stay below the client port's wait for a lease.
+    const CLIENTS: usize = 3;
+    const BEFORE_MS: u64 = 400;
+    const AFTER_MS: u64 = 300;
 
     let mut scenario = Scenario::new(seed);
     let node = scenario.survivors[0];
