@@ -148,5 +148,7 @@ pub fn an_unreachable_replica_leaves_the_in_sync_members(seed: u64) {
     heal(&mut cluster.world);
     cluster.world.settle(SETTLE_MS);
     cluster.wait_for_replicas();
+    // One of the two may have stepped aside just now. Its slots pause while they move.
+    cluster.world.settle(SETTLE_MS);
     cluster.check();
 }
