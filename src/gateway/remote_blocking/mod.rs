@@ -146,7 +146,7 @@ impl RemoteWaiter {
 pub(crate) struct RemoteBlock {
     waiter: RemoteWaiter,
     command: RemoteBlockingCommand,
-    /// The command's deadline on the clock of holds, which stops while this node stands still.
+    /// When the command times out, not counting the time for which this node stands still.
     deadline: Option<RunTime>,
     /// Requests for the last ids that `$` stands for in XREAD, by argument index.
     last_id_requests: Vec<(usize, Rc<UpstreamCall>)>,

@@ -61,10 +61,12 @@ pub fn requests_wait_until_their_node_has_a_lease_again(seed: u64) {
     }
 }
 
-/// A freeze makes the wait longer than `timeout`, and than the time that a closing client gets.
+/// Replies wait for a replica through a long freeze. Their connections must stay open, both with a
+/// `timeout` and after QUIT.
 pub fn a_client_whose_reply_is_held_is_not_idle(seed: u64) {
-    // A worker checks one client every 100 ms, and must meet the same one before and after the
-    // freeze. Both times together stay below the client port's wait for a lease.
+    // A worker checks one client for idleness every 100 ms. With so few clients, it checks the same
+    // one before and after the freeze. The replies are held for `BEFORE_MS` and `AFTER_MS` around
+    // the freeze. With a longer sum, the client port would give up waiting for a lease.
     const CLIENTS: usize = 3;
     const BEFORE_MS: u64 = 400;
     const AFTER_MS: u64 = 300;
