@@ -29,7 +29,8 @@ use crate::connection::Connection;
 use crate::connection::scratch::{ClientGuard, WorkerContext};
 use crate::connection::transfer::{ConnectionSlot, ConnectionTask};
 use crate::limits::{
-    CLIENT_CHECK_PERIOD_MS, CLIENT_CHECK_SLICES, CLOSE_LINGER, WAKE_BATCH, YIELDS_PER_TICK,
+    CLIENT_CHECK_GAP_MAX, CLIENT_CHECK_PERIOD_MS, CLIENT_CHECK_SLICES, CLOSE_LINGER, WAKE_BATCH,
+    YIELDS_PER_TICK,
 };
 use crate::net::listener::{Handoff, HandoffOrigin};
 use crate::net::socket::ClientSocket;
@@ -298,8 +299,8 @@ impl WorkerContext {
 
     /// Checks the next `count` connections. Closes those that are idle, closing, unauthenticated or
     /// over their output limit for too long. Returns the time until which those connections need no
-    /// further check, unless they are polled.
-    fn enforce_client_limits(&self, count: usize, now: UnixTime) -> UnixTime {
+    /// further check, unless they are polled. `running` is the time since the worker last stood still.
+    fn enforce_client_limits(&self, count: usize, now: UnixTime, running: Duration) -> UnixTime {
         let config = self.hub.config.load();
         let timeout = Duration::from_secs(config.timeout);
         let auth_timeout = Duration::from_secs(config.auth_timeout);
@@ -335,7 +336,8 @@ impl WorkerContext {
                     "did not authenticate within auth-timeout",
                 );
             }
-            let lingers = client.has(flag::CLOSING) && idle > CLOSE_LINGER;
+            // A client cannot read on while its worker stands still.
+            let lingers = client.has(flag::CLOSING) && idle.min(running) > CLOSE_LINGER;
             if is_late {
                 client.kill();
             } else if lingers || can_time_out && idle > timeout {
@@ -369,6 +371,8 @@ impl WorkerContext {
 async fn run_client_checks(context: Rc<WorkerContext>) {
     let hub = &context.hub;
     let mut balancer = Balancer::new(&context);
+    let mut checked_at = hub.clock.boot_time();
+    let mut running_since = checked_at;
     loop {
         if context.handle().rest.lock().take().is_some() {
             // If the channel is full, the timer thread is about to wake anyway.
@@ -391,11 +395,16 @@ async fn run_client_checks(context: Rc<WorkerContext>) {
             .div_ceil(CLIENT_CHECK_SLICES);
         for _ in 0..CLIENT_CHECK_SLICES {
             sleep(Duration::from_millis(CLIENT_CHECK_PERIOD_MS)).await;
-            rest.until_ms = rest.until_ms.min(
-                context
-                    .enforce_client_limits(count, hub.clock.unix_time())
-                    .as_millis(),
-            );
+
+            let now = hub.clock.boot_time();
+            if now.since(checked_at) > CLIENT_CHECK_GAP_MAX {
+                running_since = now;
+            }
+            checked_at = now;
+
+            let running = now.since(running_since);
+            let due = context.enforce_client_limits(count, hub.clock.unix_time(), running);
+            rest.until_ms = rest.until_ms.min(due.as_millis());
             context.end_remaining_subscriptions().await;
         }
 

@@ -7,7 +7,7 @@ use super::connection::{Connection, Port};
 use super::{CLOSED, DELIVERY_MS, Scenario};
 use crate::freezes::{self, Freeze, script_with_two_writes};
 use crate::host::NODE_TIMEOUT_MS;
-use crate::{SETTLE_MS, STEP_MS};
+use crate::{SETTLE_MS, STEP_MS, case_of};
 
 /// Number of rounds that each client does around a freeze.
 const ROUNDS: u64 = 12;
@@ -261,6 +261,42 @@ pub fn a_timeout_that_passes_in_a_freeze_causes_no_error(seed: u64) {
         }
         scenario.assert_no_failover(freeze);
     }
+}
+
+/// After QUIT, a client that reads nothing for ten seconds is cut off. A freeze must not count
+/// towards that time.
+pub fn a_freeze_does_not_cut_off_a_long_reply_after_quit(seed: u64) {
+    // This is more than a simulated socket holds, so the reply waits for its client.
+    const VALUE_BYTES: usize = 200_000;
+    // A worker checks each of its clients within a second.
+    const CHECK_MS: u64 = 1_500;
+    const LINGER_MS: u64 = 10_000;
+
+    let mut scenario = Scenario::new(seed);
+    let node = scenario.survivors[0];
+    let key = scenario.tag_of(node);
+    let port = case_of(seed, &Port::ALL);
+    let write = format!("SETRANGE {key} {} x", VALUE_BYTES - 1);
+    scenario.check_at_survivor(&write, &[&VALUE_BYTES.to_string()]);
+    let mut reader = scenario.connect_to(node, port);
+    let mut idler = scenario.connect_to(node, port);
+    for client in [&mut reader, &mut idler] {
+        client.send(&format!("GET {key}\nQUIT"));
+    }
+    scenario.world.pass(CHECK_MS);
+
+    let freeze = Freeze {
+        for_ms: 60_000,
+        advances_timers: case_of(seed / 2, &[true, false]),
+    };
+    freeze.happen();
+    scenario.world.pass(CHECK_MS);
+
+    assert!(scenario.reply(&mut reader) != CLOSED, "{freeze:?}");
+    assert_eq!(scenario.reply(&mut reader), "OK");
+
+    scenario.world.pass(LINGER_MS);
+    assert!(scenario.reply(&mut idler) == CLOSED, "{freeze:?}");
 }
 
 /// The script runs alone, and between two writes of a transaction.
