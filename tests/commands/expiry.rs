@@ -158,6 +158,26 @@ fn expired_keys_are_removed_in_the_background() {
 }
 
 #[test]
+fn debug_object_shows_the_same_time_of_access_while_a_key_is_idle() {
+    both_protocols(&[], |_, client| {
+        // Keys that are written at different parts of a second round in different ways.
+        for _ in 0..4 {
+            client.advance_clock(250);
+            client.check("SET k v", "OK");
+
+            let mut times = Vec::new();
+            for _ in 0..10 {
+                let reply = client.line("DEBUG OBJECT k").text();
+                let field = reply.split(' ').find(|field| field.starts_with("lru:"));
+                times.push(field.expect("the reply has the field").to_owned());
+                client.advance_clock(100);
+            }
+            assert!(times.iter().all(|time| *time == times[0]), "{times:?}");
+        }
+    });
+}
+
+#[test]
 fn a_new_expiration_resets_the_idle_time_unless_the_client_touches_no_keys() {
     both_protocols(&[], |_, client| {
         // With a TTL, some of these strings no longer fit into their entry.

@@ -255,6 +255,11 @@ impl Db {
         }
     }
 
+    /// Unix time of the last access, in milliseconds.
+    pub fn accessed_ms(&self, found: Found) -> u64 {
+        self.table.accessed_ms(self.handle(found))
+    }
+
     /// Seconds since the last access. It wraps after 199 days.
     pub fn idle_seconds(&self, found: Found, now_ms: u64) -> u64 {
         self.table.idle_seconds(self.handle(found), now_ms)

@@ -210,7 +210,7 @@ fn object(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let found = db.peek(&key).ok_or(Error::NoSuchKey)?;
     let idle_seconds = db.idle_seconds(found, now_ms);
     // Redis's LRU clock: the Unix time in seconds, in 24 bits.
-    let accessed = (now_ms / 1000).wrapping_sub(idle_seconds) % (1 << 24);
+    let accessed = db.accessed_ms(found) / 1000 % (1 << 24);
     cx.reply.simple(&format!(
         "Value at:0x0 refcount:1 encoding:{} serializedlength:{} lru:{accessed} lru_seconds_idle:{idle_seconds} entry_bytes:{}",
         encoding_name(db, found),
