@@ -148,7 +148,8 @@ pub fn an_unreachable_replica_leaves_the_in_sync_members(seed: u64) {
     heal(&mut cluster.world);
     cluster.world.settle(SETTLE_MS);
     cluster.wait_for_replicas();
-    // One of the two may have stepped aside just now. Its slots pause while they move.
+    // The primary or its replica may have been found sick, and may still be handing its slots to
+    // other nodes. Those slots pause while they move.
     cluster.world.settle(SETTLE_MS);
     cluster.check();
 }
