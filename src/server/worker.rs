@@ -299,7 +299,8 @@ impl WorkerContext {
 
     /// Checks the next `count` connections. Closes those that are idle, closing, unauthenticated or
     /// over their output limit for too long. Returns the time until which those connections need no
-    /// further check, unless they are polled. `running` is the time since the worker last stood still.
+    /// further check, unless they are polled. `running` is the time since the worker last stood
+    /// still.
     fn enforce_client_limits(&self, count: usize, now: UnixTime, running: Duration) -> UnixTime {
         let config = self.hub.config.load();
         let timeout = Duration::from_secs(config.timeout);
