@@ -5,7 +5,7 @@
 //!   old write may run after such a write.
 //! - That order is not promised if the client leaves without waiting, if the gateway closes the
 //!   connection, or if its node stands still. The client then only reads its keys once more, and
-//!   takes new ones.
+//!   takes new ones. It does the same if its keys may have too many different values.
 //! - The only error is `CLUSTERDOWN`, and its request must not have run.
 
 mod model;
@@ -167,6 +167,10 @@ impl<C: Connection> PipelineClient<C> {
             self.stalls = gateways.stalls(self.gateway);
         }
         self.is_closing_keys |= self.stalls != gateways.stalls(self.gateway);
+        self.is_closing_keys |= self
+            .slots
+            .iter()
+            .any(|keys| keys.model.has_too_many_states());
 
         let is_new = self.connection.is_none();
         let connection = self.connection.take();

@@ -11,6 +11,9 @@ use std::collections::BTreeSet;
 use super::requests::{Command, Values};
 use crate::frame::Frame;
 
+/// Number of possible states beyond which a client should stop writing these keys.
+const STATES_MAX: usize = 1_000;
+
 /// Counts of the events in which a slot may lose writes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Losses {
@@ -45,6 +48,12 @@ impl SlotModel {
 
     pub fn has_unanswered(&self) -> bool {
         !self.unanswered.is_empty()
+    }
+
+    /// Whether further writes could make the model too large. In a long outage, each failed `MSET`
+    /// adds states, and no reply rules any out.
+    pub fn has_too_many_states(&self) -> bool {
+        self.possible.len() > STATES_MAX
     }
 
     /// Records a part whose reply will never be read.
