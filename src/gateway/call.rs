@@ -122,6 +122,11 @@ impl UpstreamCall {
         outcome
     }
 
+    /// Whether the result has yet to arrive, or was taken.
+    pub(crate) fn is_pending(&self) -> bool {
+        matches!(*self.outcome.borrow(), CallOutcome::Pending)
+    }
+
     /// Waits for the result. The notifier of the call must wake the present task.
     pub(crate) fn outcome(&self) -> impl Future<Output = CallOutcome> {
         poll_fn(move |_| match self.take() {

@@ -439,6 +439,12 @@ impl PendingRequest {
             .collect();
         true
     }
+
+    /// Whether a part has been sent to another node, and has no result yet.
+    pub(crate) fn is_in_flight(&self) -> bool {
+        let mut states = self.parts.iter().map(|part| &part.state);
+        states.any(|state| matches!(state, PartState::Sent(call) if call.is_pending()))
+    }
 }
 
 /// Calls `find` with each command among the encoded requests until it returns something. The

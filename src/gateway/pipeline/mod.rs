@@ -76,6 +76,10 @@ pub struct Pipeline {
     notifier: Rc<ReplyNotifier>,
     /// One for each request of the session's order.
     pending: VecDeque<PendingRequest>,
+    /// Writes that the order has dropped after they were forwarded. They get no reply, but they
+    /// stay until they have run, so that later writes can wait for them. They come from `pending`,
+    /// and share its bound.
+    dropped_writes: Vec<PendingRequest>,
     /// Output after this position belongs behind the last pending request.
     mark: Option<OutputMark>,
     /// Bytes of local replies that wait, and their limit.
@@ -114,6 +118,7 @@ impl Pipeline {
         Self {
             notifier: ReplyNotifier::new(waker, Account::new(hub, client)),
             pending: VecDeque::new(),
+            dropped_writes: Vec::new(),
             mark: None,
             deferred_bytes: 0,
             high_watermark_bytes: 0,
@@ -139,10 +144,17 @@ impl Pipeline {
         !self.pending.is_empty()
     }
 
-    /// The slots that the pending writes may change, also with steps that have not begun.
+    /// Whether writes may still run although the connection must close without their replies.
+    pub fn has_dropped_writes(&self) -> bool {
+        !self.dropped_writes.is_empty()
+    }
+
+    /// The slots that the pending and the dropped writes may change, also with steps that have not
+    /// begun.
     pub fn written_slots(&self) -> SlotSet {
         let mut slots = SlotSet::default();
-        for request in self.pending.iter().filter(|request| request.writes) {
+        let pending_writes = self.pending.iter().filter(|request| request.writes);
+        for request in pending_writes.chain(&self.dropped_writes) {
             for slot in self.targets_of(request).filter_map(PartTarget::slot) {
                 slots.insert(slot);
             }
@@ -190,7 +202,10 @@ impl Pipeline {
 
     /// Whether nothing of the client depends on an upstream, so that a new pipeline could continue.
     pub fn is_detached(&self) -> bool {
-        !self.has_pending() && !self.is_blocked() && self.watch.is_none()
+        !self.has_pending()
+            && !self.has_dropped_writes()
+            && !self.is_blocked()
+            && self.watch.is_none()
     }
 
     /// Whether the next request has arrived, and must wait.
@@ -516,6 +531,9 @@ impl Pipeline {
         context: &mut GatewayContext<'_>,
         out: &mut Reply,
     ) {
+        if self.has_dropped_writes() {
+            self.dropped_writes.retain(PendingRequest::is_in_flight);
+        }
         if !self.has_pending() {
             return;
         }
@@ -663,11 +681,18 @@ impl Pipeline {
         let kept = context.order().len();
         if kept < self.pending.len() {
             increment(&context.worker.hub.cluster.gateway.errors);
-            self.pending.truncate(kept);
+            self.drop_requests_from(kept);
         }
         if context.order().has_held() {
             self.schedule_retry();
         }
+    }
+
+    #[cold]
+    fn drop_requests_from(&mut self, first: usize) {
+        let dropped = self.pending.drain(first..);
+        self.dropped_writes
+            .extend(dropped.filter(|request| request.writes && request.is_in_flight()));
     }
 
     fn schedule_retry(&mut self) {

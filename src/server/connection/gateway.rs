@@ -92,9 +92,9 @@ impl Connection {
         }
     }
 
-    /// Whether replies of other nodes are pending.
+    /// Whether replies of other nodes are pending, also those that the client will not get.
     pub(super) fn awaits_remote_replies(&self) -> bool {
-        self.pipeline_is(Pipeline::has_pending)
+        self.pipeline_is(|pipeline| pipeline.has_pending() || pipeline.has_dropped_writes())
     }
 
     /// Keeps the messages of a client that caches keys behind the pending replies. Returns false if

@@ -17,6 +17,7 @@ use larder_cluster_rules::slot_set::SlotSet;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::Session;
 use larder_command::dispatch::write_targets::{InputWrites, WriteTarget, write_target};
+use larder_gateway::Pipeline;
 use larder_hub::Hub;
 use larder_hub::clients::write_order::{OVERDUE_AFTER, Overdue, Place, Ticket};
 use larder_resp::args::Args;
@@ -104,11 +105,9 @@ impl Connection {
     /// will still run, so it stays until then, to hold up the later ones.
     #[cold]
     pub(super) fn end_after_write_error(&mut self) {
-        let is_blocked = self
-            .pipeline
-            .as_ref()
-            .is_some_and(|pipeline| pipeline.is_blocked());
-        if is_blocked || !self.movable.session.has_pending_writes() {
+        let has_writes = self.movable.session.has_pending_writes()
+            || self.pipeline_is(Pipeline::has_dropped_writes);
+        if self.pipeline_is(Pipeline::is_blocked) || !has_writes {
             self.movable.state = ConnectionState::Aborted;
             return;
         }

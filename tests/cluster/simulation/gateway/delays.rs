@@ -3,7 +3,7 @@
 use larder::config::Config;
 
 use super::connection::Connection;
-use super::{DELIVERY_MS, FREEZE_MS, Scenario};
+use super::{CLOSED, DELIVERY_MS, FREEZE_MS, Scenario};
 use crate::host::NODE_TIMEOUT_MS;
 use crate::{STEP_MS, case_of};
 
@@ -321,6 +321,46 @@ pub fn a_failover_of_another_slot_drops_no_waiting_write(seed: u64) {
 
     assert_eq!(scenario.reply(&mut second), "OK");
     assert!(scenario.world.seen.deaths > 0, "the write has waited");
+}
+
+/// The victim crashes with the first write of a pipeline, so the gateway must close that
+/// connection. The second write is still on a delayed link to the third node. Another connection
+/// writes the same key, whether or not the first client has timed out.
+pub fn a_write_behind_a_lost_one_undoes_no_later_write(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    let gateway = scenario.survivors[0];
+    let third = scenario.survivors[1];
+    let counter = scenario.tag_of(scenario.victim);
+    let key = scenario.tag_of(third);
+    let times_out = case_of(seed / 2, &[true, false]);
+    let [mut first, mut second] = [0, 1].map(|worker| scenario.connect_to_worker(gateway, worker));
+    // This opens the links of each worker.
+    for connection in [&mut first, &mut second] {
+        scenario.check(connection, &format!("MSET {counter} 0 {key} 0"), &["OK"]);
+    }
+
+    // Only the link that carries the second write stays behind.
+    let [gateway, third] = [gateway, third].map(|number| scenario.world.hosts[number].ip);
+    scenario.world.hosts[scenario.victim].is_busy = true;
+    scenario.world.sim.hold(gateway, third);
+    first.send(&format!("INCR {counter}\nSET {key} old"));
+    scenario.world.pass(STEP_MS);
+    scenario.world.sim.repair(gateway, third);
+    scenario.world.pass(CLIENT_TIMEOUT_MS);
+
+    if times_out {
+        first.close_sending();
+    }
+    scenario.world.hosts[scenario.victim].crash(&mut scenario.world.sim);
+    scenario.world.pass(DELIVERY_MS);
+    second.send(&format!("SET {key} new"));
+    scenario.world.pass(DELIVERY_MS);
+    scenario.world.sim.release(gateway, third);
+
+    assert_eq!(scenario.reply(&mut first), CLOSED);
+    assert_eq!(scenario.reply(&mut second), "OK");
+    scenario.world.pass(NODE_TIMEOUT_MS);
+    scenario.check(&mut second, &format!("GET {key}"), &[r#""new""#]);
 }
 
 /// The workers of the owner stand still for longer than a gateway would hold a request, but its
