@@ -77,8 +77,8 @@ pub struct Pipeline {
     /// One for each request of the session's order.
     pending: VecDeque<PendingRequest>,
     /// Writes that the order has dropped after they were forwarded. They get no reply, but they
-    /// stay until they have run, so that later writes can wait for them. They come from `pending`,
-    /// and share its bound.
+    /// stay until they have a result, so that later writes can wait for them. They come from
+    /// `pending`, and share its bound.
     dropped_writes: Vec<PendingRequest>,
     /// Output after this position belongs behind the last pending request.
     mark: Option<OutputMark>,

@@ -303,17 +303,6 @@ impl Connection {
             return Attempt::Waits;
         }
 
-        // A client without the password gets its errors at once, so that it cannot fill the input
-        // buffer.
-        if let Some((_, deadline)) = worker.hub.clients.paused(worker.state.unix_time())
-            && self.movable.session.authenticated
-            && paused_by(worker, &self.movable.session, args).is_some()
-        {
-            let left_ms = left_ms(worker.state.now_ms, deadline.as_millis());
-            self.pause(Wait::ClientPause { left_ms });
-            return Attempt::Waits;
-        }
-
         // At a gateway, a request may have to wait for earlier ones that were forwarded.
         if self
             .pipeline
@@ -321,6 +310,16 @@ impl Connection {
             .is_some_and(|pipeline| pipeline.must_wait(&self.movable.session))
         {
             return Attempt::Waits;
+        }
+
+        // A client without the password gets its errors at once, so that it cannot fill the input
+        // buffer.
+        if let Some((_, deadline)) = worker.hub.clients.paused(worker.state.unix_time())
+            && self.movable.session.authenticated
+            && paused_by(worker, &self.movable.session, args).is_some()
+        {
+            let left_ms = left_ms(worker.state.now_ms, deadline.as_millis());
+            return self.prepare_retry(RetryReason::Wait(Wait::ClientPause { left_ms }));
         }
 
         if needs_ticket

@@ -175,6 +175,10 @@ pub const SCRIPTS: &[Script] = &[
         gateway::a_left_flush_delays_no_write_at_a_node_that_has_answered,
         4
     ),
+    script!(
+        gateway::a_write_before_a_paused_one_undoes_no_later_write,
+        2
+    ),
     script!(gateway::a_write_behind_a_lost_one_undoes_no_later_write, 8),
     script!(
         gateway::a_failover_of_another_slot_drops_no_waiting_write,

@@ -149,6 +149,21 @@ pub fn a_write_on_a_delayed_link_undoes_no_later_one(seed: u64) {
     });
 }
 
+/// CLIENT PAUSE holds the client's next write, which is dropped when the client leaves. The write
+/// before it has been forwarded, and will still run.
+pub fn a_write_before_a_paused_one_undoes_no_later_write(seed: u64) {
+    write_again_after_a_timeout(seed, |scenario, client, line| {
+        let [gateway, owner] =
+            [scenario.survivors[0], scenario.victim].map(|number| scenario.world.hosts[number].ip);
+        scenario.world.sim.hold(gateway, owner);
+        send_and_let_others_pass(scenario, client, line);
+
+        let pause_ms = CLIENT_TIMEOUT_MS + DELIVERY_MS / 2;
+        scenario.check_at_survivor(&format!("CLIENT PAUSE {pause_ms} WRITE"), &["OK"]);
+        client.send("SET other 1");
+    });
+}
+
 /// The owner continues before its lease ends. Its workers wake up in any order, and here the one
 /// with the later write is the first.
 pub fn a_write_at_a_frozen_owner_undoes_no_later_one(seed: u64) {
