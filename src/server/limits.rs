@@ -39,10 +39,6 @@ pub(crate) const HELD_BATCHES_MAX: usize = 64;
 pub(crate) const WAKE_BATCH: usize = 32;
 /// Subscriptions that a closing connection removes in one step.
 pub(crate) const UNSUBSCRIBE_BATCH: usize = 1024;
-/// A closing connection is cut off if its peer reads nothing for this long, while its worker runs.
-pub(crate) const CLOSE_LINGER: Duration = Duration::from_secs(10);
-/// A longer gap between two checks of its connections means that a worker has stood still.
-pub(crate) const CLIENT_CHECK_GAP_MAX: Duration = Duration::from_secs(1);
 /// Interval at which a worker checks a share of its connections for timeouts and limits.
 pub(crate) const CLIENT_CHECK_PERIOD_MS: u64 = 100;
 /// Connections to `admin-port`. A further one displaces the oldest.

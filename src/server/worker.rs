@@ -28,10 +28,7 @@ use crate::balance::Balancer;
 use crate::connection::Connection;
 use crate::connection::scratch::{ClientGuard, WorkerContext};
 use crate::connection::transfer::{ConnectionSlot, ConnectionTask};
-use crate::limits::{
-    CLIENT_CHECK_GAP_MAX, CLIENT_CHECK_PERIOD_MS, CLIENT_CHECK_SLICES, CLOSE_LINGER, WAKE_BATCH,
-    YIELDS_PER_TICK,
-};
+use crate::limits::{CLIENT_CHECK_PERIOD_MS, CLIENT_CHECK_SLICES, WAKE_BATCH, YIELDS_PER_TICK};
 use crate::net::listener::{Handoff, HandoffOrigin};
 use crate::net::socket::ClientSocket;
 use crate::pubsub_delivery;
@@ -297,11 +294,10 @@ impl WorkerContext {
         }
     }
 
-    /// Checks the next `count` connections. Closes those that are idle, closing, unauthenticated or
-    /// over their output limit for too long. Returns the time until which those connections need no
-    /// further check, unless they are polled. `running` is the time since the worker last stood
-    /// still.
-    fn enforce_client_limits(&self, count: usize, now: UnixTime, running: Duration) -> UnixTime {
+    /// Checks the next `count` connections. Closes those that are idle, unauthenticated or over
+    /// their output limit for too long. Returns the time until which those connections need no
+    /// further check, unless they are polled.
+    fn enforce_client_limits(&self, count: usize, now: UnixTime) -> UnixTime {
         let config = self.hub.config.load();
         let timeout = Duration::from_secs(config.timeout);
         let auth_timeout = Duration::from_secs(config.auth_timeout);
@@ -337,11 +333,9 @@ impl WorkerContext {
                     "did not authenticate within auth-timeout",
                 );
             }
-            // A client cannot read on while its worker stands still.
-            let lingers = client.has(flag::CLOSING) && idle.min(running) > CLOSE_LINGER;
             if is_late {
                 client.kill();
-            } else if lingers || can_time_out && idle > timeout {
+            } else if can_time_out && idle > timeout {
                 client.signal(signal::IDLE);
             } else if client.exceeds_output_limit(
                 client.unsent_bytes(),
@@ -351,7 +345,7 @@ impl WorkerContext {
                 client.kill_for_output_limit();
             }
 
-            if client.has(flag::CLOSING) || client.unsent_bytes() > 0 {
+            if client.unsent_bytes() > 0 {
                 due = now;
             }
             if must_log_in {
@@ -372,8 +366,6 @@ impl WorkerContext {
 async fn run_client_checks(context: Rc<WorkerContext>) {
     let hub = &context.hub;
     let mut balancer = Balancer::new(&context);
-    let mut checked_at = hub.clock.boot_time();
-    let mut running_since = checked_at;
     loop {
         if context.handle().rest.lock().take().is_some() {
             // If the channel is full, the timer thread is about to wake anyway.
@@ -397,14 +389,7 @@ async fn run_client_checks(context: Rc<WorkerContext>) {
         for _ in 0..CLIENT_CHECK_SLICES {
             sleep(Duration::from_millis(CLIENT_CHECK_PERIOD_MS)).await;
 
-            let now = hub.clock.boot_time();
-            if now.since(checked_at) > CLIENT_CHECK_GAP_MAX {
-                running_since = now;
-            }
-            checked_at = now;
-
-            let running = now.since(running_since);
-            let due = context.enforce_client_limits(count, hub.clock.unix_time(), running);
+            let due = context.enforce_client_limits(count, hub.clock.unix_time());
             rest.until_ms = rest.until_ms.min(due.as_millis());
             context.end_remaining_subscriptions().await;
         }

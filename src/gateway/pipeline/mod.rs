@@ -76,9 +76,9 @@ pub struct Pipeline {
     notifier: Rc<ReplyNotifier>,
     /// One for each request of the session's order.
     pending: VecDeque<PendingRequest>,
-    /// Writes that the order has dropped after they were forwarded. They get no reply, but they
-    /// stay until they have a result, so that later writes can wait for them. They come from
-    /// `pending`, and share its bound.
+    /// Forwarded writes whose client gets no reply, because its connection must close. They stay
+    /// until they have a result, so that later writes can wait for them. They come from `pending`,
+    /// and share its bound.
     dropped_writes: Vec<PendingRequest>,
     /// Output after this position belongs behind the last pending request.
     mark: Option<OutputMark>,

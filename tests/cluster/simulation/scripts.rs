@@ -189,10 +189,7 @@ pub const SCRIPTS: &[Script] = &[
     script!(gateway::a_freeze_of_the_only_node_is_only_a_delay, 2),
     script!(gateway::a_freeze_of_all_nodes_is_only_a_delay, 8),
     script!(gateway::a_client_whose_reply_is_held_is_not_idle, 4),
-    script!(
-        gateway::a_freeze_does_not_cut_off_a_long_reply_after_quit,
-        4
-    ),
+    script!(gateway::a_client_that_leaves_gets_its_last_replies, 4),
     script!(gateway::a_script_that_meets_a_freeze_runs_to_its_end, 4),
     script!(
         gateway::a_timeout_that_passes_in_a_freeze_causes_no_error,

@@ -263,14 +263,14 @@ pub fn a_timeout_that_passes_in_a_freeze_causes_no_error(seed: u64) {
     }
 }
 
-/// After QUIT, a client that reads nothing for ten seconds is cut off. A freeze must not count
-/// towards that time.
-pub fn a_freeze_does_not_cut_off_a_long_reply_after_quit(seed: u64) {
+/// As in Redis, a client that has sent QUIT or closed its sending side may take any time to read
+/// its last replies, whether the node freezes or the client pauses. Only `timeout` cuts it off.
+pub fn a_client_that_leaves_gets_its_last_replies(seed: u64) {
     // This is more than a simulated socket holds, so the reply waits for its client.
     const VALUE_BYTES: usize = 200_000;
     // A worker checks each of its clients within a second.
     const CHECK_MS: u64 = 1_500;
-    const LINGER_MS: u64 = 10_000;
+    const PAUSE_MS: u64 = 15_000;
 
     let mut scenario = Scenario::new(seed);
     let node = scenario.survivors[0];
@@ -278,11 +278,13 @@ pub fn a_freeze_does_not_cut_off_a_long_reply_after_quit(seed: u64) {
     let port = case_of(seed, &Port::ALL);
     let write = format!("SETRANGE {key} {} x", VALUE_BYTES - 1);
     scenario.check_at_survivor(&write, &[&VALUE_BYTES.to_string()]);
-    let mut reader = scenario.connect_to(node, port);
-    let mut idler = scenario.connect_to(node, port);
-    for client in [&mut reader, &mut idler] {
+    let [mut quitter, mut half_closed, mut idler] =
+        [(); 3].map(|()| scenario.connect_to(node, port));
+    for client in [&mut quitter, &mut idler] {
         client.send(&format!("GET {key}\nQUIT"));
     }
+    half_closed.send(&format!("GET {key}"));
+    half_closed.close_sending();
     scenario.world.pass(CHECK_MS);
 
     let freeze = Freeze {
@@ -290,12 +292,14 @@ pub fn a_freeze_does_not_cut_off_a_long_reply_after_quit(seed: u64) {
         advances_timers: case_of(seed / 2, &[true, false]),
     };
     freeze.happen();
+    scenario.world.pass(PAUSE_MS);
+
+    assert!(scenario.reply(&mut half_closed) != CLOSED, "{freeze:?}");
+    assert!(scenario.reply(&mut quitter) != CLOSED, "{freeze:?}");
+    assert_eq!(scenario.reply(&mut quitter), "OK");
+
+    scenario.check_at_survivor("CONFIG SET timeout 10", &["OK"]);
     scenario.world.pass(CHECK_MS);
-
-    assert!(scenario.reply(&mut reader) != CLOSED, "{freeze:?}");
-    assert_eq!(scenario.reply(&mut reader), "OK");
-
-    scenario.world.pass(LINGER_MS);
     assert!(scenario.reply(&mut idler) == CLOSED, "{freeze:?}");
 }
 
