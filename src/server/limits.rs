@@ -1,8 +1,6 @@
 //! Fixed bounds of the listeners, the workers and their connections. Those that other crates need,
 //! too, are in [`larder_base::limits`].
 
-use std::time::Duration;
-
 use larder_base::limits::{BACKPRESSURE_MAX_BYTES, READ_BYTES, READ_MIN_BYTES};
 
 /// Unread input that is discarded before a connection is closed, so that the client receives the

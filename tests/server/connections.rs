@@ -280,6 +280,71 @@ fn idle_clients_are_disconnected_except_monitors() {
 }
 
 /// A wait and a slow transfer are no idle time, neither while they last nor afterwards.
+/// The client keeps its socket open, so the server cannot wait for the end of the connection.
+#[test]
+fn a_refused_request_ends_the_session_at_once() {
+    let server = Server::start(&["--maxmemory", "64mb"]);
+    let mut observer = server.connect();
+    for first in [
+        "MULTI",
+        "SUBSCRIBE news",
+        "MONITOR",
+        "CLIENT IMPORT-SOURCE ON",
+    ] {
+        let mut client = server.connect();
+        let id = id_of(&mut client);
+        client.line(first);
+
+        client.send_raw(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$200000000\r\n");
+        let reply = client.receive().to_string();
+        assert!(reply.starts_with("-OOM the request"), "{first}: {reply}");
+        assert!(client.is_closed_by_server(), "{first}");
+
+        let flags = field(&mut observer, id, "flags");
+        assert_eq!(flags.as_deref(), Some("c"), "{first}");
+    }
+}
+
+/// Subscribers, monitors and paused clients may be idle, but not once they are closing.
+#[test]
+fn closing_clients_that_do_not_read_are_disconnected_when_idle() {
+    // This is more than the sockets hold. Without a watermark, the next requests still run.
+    const REPLY_BYTES: usize = 16 << 20;
+
+    let server = Server::start(&["--client-output-high-watermark", "0"]);
+    let mut observer = server.connect();
+    observer.check(
+        &format!("SETRANGE big {} x", REPLY_BYTES - 1),
+        &REPLY_BYTES.to_string(),
+    );
+    observer.check("CONFIG SET client-query-buffer-limit 1mb", "OK");
+    observer.check("CLIENT PAUSE 3600000 WRITE", "OK");
+
+    let mut clients = Vec::new();
+    for last in ["SUBSCRIBE news", "MONITOR", "SET k paused"] {
+        let mut client = server.connect();
+        let id = id_of(&mut client);
+        client.send_raw(format!("GET big\r\n{last}\r\n").as_bytes());
+        if last.ends_with("paused") {
+            // The requests behind the paused one exceed the limit of the query buffer.
+            client.send_raw(&encode(&["PING"]).repeat(80_000));
+        } else {
+            client.shutdown_write();
+        }
+        wait_until("the connection is closing", || {
+            field(&mut observer, id, "flags").is_some_and(|flags| flags.contains('c'))
+        });
+        clients.push((client, id));
+    }
+
+    observer.check("CONFIG SET timeout 2", "OK");
+    for (_, id) in &clients {
+        wait_until("the idle client is disconnected", || {
+            field(&mut observer, *id, "flags").is_none()
+        });
+    }
+}
+
 #[test]
 fn busy_clients_are_not_idle() {
     fn advance(control: &mut Client, ms: u64) {

@@ -76,6 +76,7 @@ use crate::connection::held::held_bytes;
 use crate::connection::movable::MovableState;
 use crate::connection::pause::Pause;
 use crate::connection::scratch::{ClientGuard, Scratch};
+use crate::connection::transfer::release_session;
 use crate::connection::write_order::WaitingWrites;
 
 /// One client with its socket, polled by a `ConnectionTask`.
@@ -281,7 +282,7 @@ impl Connection {
             (ConnectionState::Aborted, _) => return NextStep::Close,
             (ConnectionState::Discarding, _) => return self.discard_input(cx, scratch, budget),
             (ConnectionState::Closing, Some(_)) => {
-                self.guard.client.set(flag::CLOSING, true);
+                self.begin_closing();
                 return NextStep::Wait;
             }
             // A client that has closed only its sending side still expects these replies.
@@ -339,6 +340,17 @@ impl Connection {
             return self.read(cx, scratch, budget);
         }
         self.read_more(cx, scratch, budget, usize::MAX)
+    }
+
+    /// Releases the session of a connection that executes nothing more. Its client may keep it open
+    /// for long, so the session must not keep memory, or an exemption from `timeout`.
+    #[cold]
+    fn begin_closing(&mut self) {
+        self.guard.client.set(flag::CLOSING, true);
+        // Forwarded requests may still need the session.
+        if !self.awaits_remote_replies() {
+            release_session(&self.guard, &mut self.movable.session);
+        }
     }
 
     #[inline]

@@ -210,6 +210,7 @@ impl Connection {
         if self.movable.blocked.is_some() || self.awaits_remote_replies() {
             return NextStep::Close;
         }
+        self.end_pause();
         self.movable.input = Vec::new();
         self.movable.consumed = 0;
         let reply = self.movable.reply_buffer(&mut scratch.output);
@@ -383,7 +384,7 @@ impl Connection {
         scratch: &mut Scratch,
         budget: &mut TurnBudget,
     ) -> NextStep {
-        self.guard.client.set(flag::CLOSING, true);
+        self.begin_closing();
         if budget.reads == 0 {
             return NextStep::Yield;
         }

@@ -25,6 +25,7 @@ use crate::net::listener::{Handoff, HandoffOrigin};
 use crate::net::socket::ClientSocket;
 use larder_base::rng::Rng;
 use larder_base::wait::Wait;
+use larder_command::core::session::Session;
 use larder_command::dispatch::execute::close_session;
 use larder_gateway::Pipeline;
 use larder_hub::clients::Client;
@@ -272,9 +273,17 @@ fn end_session(guard: &ClientGuard, movable: MovableState) {
         .blocked
         .and_then(|blocked| blocked.abandon(hub))
         .unwrap_or(movable.session);
+    release_session(guard, &mut session);
+}
+
+/// Ends the session's transaction, subscriptions, tracking and monitoring. A further call does
+/// nothing.
+pub(super) fn release_session(guard: &ClientGuard, session: &mut Session) {
+    let hub = &guard.context.hub;
     guard.context.end_subscriptions(
         Arc::clone(&guard.client),
         mem::take(&mut session.subscriptions),
     );
-    close_session(hub, &mut session);
+    hub.clients.set_monitor(&guard.client, false);
+    close_session(hub, session);
 }

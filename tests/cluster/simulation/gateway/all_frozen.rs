@@ -263,8 +263,8 @@ pub fn a_timeout_that_passes_in_a_freeze_causes_no_error(seed: u64) {
     }
 }
 
-/// As in Redis, a client that has sent QUIT or closed its sending side may take any time to read
-/// its last replies, whether the node freezes or the client pauses. Only `timeout` cuts it off.
+/// A client that has sent QUIT or closed its sending side may take any time to read its last
+/// replies, whether the node freezes or the client pauses. Only `timeout` cuts it off.
 pub fn a_client_that_leaves_gets_its_last_replies(seed: u64) {
     // This is more than a simulated socket holds, so the reply waits for its client.
     const VALUE_BYTES: usize = 200_000;
