@@ -14,6 +14,7 @@ const HOST = "127.0.0.1";
 const PAUSES_PER_JOB = 3;
 // BullMQ needs up to a minute to find a job whose reply was lost.
 const DRAIN_MS = 90_000;
+const JOB_LOCK_MS = 3_600_000;
 
 const { callers, script, pauseSeconds } = JSON.parse(process.argv[2]);
 const input = new EventEmitter().setMaxListeners(0);
@@ -95,7 +96,8 @@ async function queue(caller) {
     if (!isFromReconnect) caller.errors.push(describe(error).replace(/\d+/g, "N"));
   };
   const producer = new Queue(caller.key, options()).on("error", report);
-  const worker = new Worker(caller.key, count, options()).on("error", report);
+  // The default lock of 30 s would expire whenever a longer freeze happens to meet a running job, also with Redis.
+  const worker = new Worker(caller.key, count, { ...options(), lockDuration: JOB_LOCK_MS }).on("error", report);
   await Promise.all([producer.waitUntilReady(), worker.waitUntilReady()]);
 
   return async () => {
