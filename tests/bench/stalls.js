@@ -1,4 +1,5 @@
-// The callers of `tests/bench/stalls freezes` that use node-redis, ioredis and BullMQ, all with their default settings.
+// The callers of `tests/bench/stalls freezes` that use node-redis, ioredis and BullMQ. They have their default settings,
+// except for the lock of a job.
 //
 // It prints a line when it is connected. Each line of input is a number of seconds for which the scripts are called.
 // At the end of the input it prints the callers, with their outcomes.
