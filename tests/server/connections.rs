@@ -279,8 +279,8 @@ fn idle_clients_are_disconnected_except_monitors() {
     while !monitor.receive().text().contains("still-here") {}
 }
 
-/// A wait and a slow transfer are no idle time, neither while they last nor afterwards.
-/// The client keeps its socket open, so the server cannot wait for the end of the connection.
+/// After a request that is too large, a client may keep its socket open. The server must end its
+/// transaction, subscriptions, monitoring and import anyway. The flag `c` means "closing".
 #[test]
 fn a_refused_request_ends_the_session_at_once() {
     let server = Server::start(&["--maxmemory", "64mb"]);
@@ -345,6 +345,7 @@ fn closing_clients_that_do_not_read_are_disconnected_when_idle() {
     }
 }
 
+/// A wait and a slow transfer are no idle time, neither while they last nor afterwards.
 #[test]
 fn busy_clients_are_not_idle() {
     fn advance(control: &mut Client, ms: u64) {

@@ -342,8 +342,8 @@ impl Connection {
         self.read_more(cx, scratch, budget, usize::MAX)
     }
 
-    /// Releases the session of a connection that executes nothing more. Its client may keep it open
-    /// for long, so the session must not keep memory, or an exemption from `timeout`.
+    /// Marks the connection as closing, and releases its session. The socket may stay open for a
+    /// long time. Meanwhile a transaction would hold memory, and a subscriber would never time out.
     #[cold]
     fn begin_closing(&mut self) {
         self.guard.client.set(flag::CLOSING, true);
