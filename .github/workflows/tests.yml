@@ -17,7 +17,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # A test compares the samples of the formats with those of the last release's tag.
+          # .ci/lint needs the history to tell which files are new.
           fetch-depth: 0
       - uses: actions/setup-python@v6
         with:

@@ -13,6 +13,7 @@ mod files;
 mod graph;
 mod handbook;
 mod line_ends;
+mod lint;
 #[allow(dead_code, reason = "other test programs use the rest")]
 #[path = "../../support/pages.rs"]
 mod pages;
