@@ -23,6 +23,7 @@ pub use larder_script as script;
 pub use larder_server as server;
 pub use larder_socket as socket;
 pub use larder_store as store;
+pub use larder_stored as stored;
 
 /// The commit of this build, from `build.rs`; empty in development builds.
 pub const COMMIT: &str = match option_env!("BUILD_COMMIT") {

@@ -21,7 +21,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # tests/last-release needs the tags.
+          # tests/last-release needs the history.
           fetch-depth: 0
       - uses: actions/setup-python@v6
         with:

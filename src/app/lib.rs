@@ -109,16 +109,14 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     systemd::start(&hub).context("cannot start a thread")?;
 
     let node = if config.is_clustered() {
-        let saved = snapshot.as_ref().and_then(|snapshot| snapshot.node(&hub));
-        if let Some(saved) = &saved {
-            saved.table.check_spread(config.spread_database())?;
-        }
+        let saved = snapshot.as_ref().and_then(|snapshot| snapshot.node.clone());
+        let settings = cluster::prepare(&hub, &config, server.local_addrs(), saved.as_ref())?;
         let reports =
             saved.and_then(|saved| ProgressReports::of_load(&hub, server.local_addrs(), saved));
         let restored = restart::load(&hub, snapshot)?;
         drop(reports);
         // After a shutdown during the load, the node does not join, so its snapshot stays valid.
-        let start = || cluster::start(&hub, &config, server.local_addrs(), restored);
+        let start = || cluster::start(&hub, &config, settings, restored);
         let node = (!hub.shutdown_signal.commit()).then(start).transpose()?;
         node.inspect(|_| announce(&hub, server.local_addrs(), http.as_ref()))
     } else {

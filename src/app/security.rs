@@ -1,5 +1,6 @@
 //! Loads users and certificates at the start, and again when their parameters or files change.
 
+use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -64,7 +65,9 @@ pub(crate) fn start(hub: &Arc<Hub>) -> anyhow::Result<SyncSender<()>> {
     sources::load(hub, NO_CALLER)?;
     if config.is_clustered() {
         hub.persistence.set(Restriction::Joining, true);
-        cluster::users::load(hub)?;
+        if !config.dir.is_empty() {
+            cluster::users::load(hub, Path::new(&config.dir))?;
+        }
     }
     warn_if_open(hub, &config);
 

@@ -7,7 +7,7 @@
 //! slot     hash tag, CRC16, hash slot        version      versions of Redis and Larder
 //! limits   shared fixed bounds               cpu_yield    cooperative yielding during long work
 //! crc64    checksum of DUMP and RDB files    file         creates files with safe modes
-//! format   levels of the cluster's formats   os/          all that differs between Linux and macOS
+//! hash     FNV-1a, the same in each process  os/          all that differs between Linux and macOS
 //! sort/    one sort for all cold callers     invariant    checks that a release makes, too
 //! wait     why a request waits, and its rule
 //! ```
@@ -17,8 +17,8 @@ pub mod clock;
 pub mod cpu_yield;
 pub mod crc64;
 pub mod file;
-pub mod format;
 pub mod glob;
+pub mod hash;
 pub mod invariant;
 pub mod limits;
 pub mod lock;

@@ -7,6 +7,13 @@ use std::sync::OnceLock;
 /// snapshots name.
 pub const REDIS_VERSION: &str = "7.4.1";
 pub const LARDER_VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Version of all that nodes send to each other. Nodes of different versions refuse each other.
+///
+/// Raise it with each change of a message, of the meaning of a slot table change, or of the
+/// checksums of keys. `tests/persistence/formats` notices a change of the bytes. The greeting and
+/// the length of the opening never change, so that any two versions can name the reason.
+pub const PROTOCOL_VERSION: u16 = 9;
 static COMMIT: OnceLock<&str> = OnceLock::new();
 
 /// A version of Redis, which clients compare numerically.

@@ -11,6 +11,7 @@ use clap_mangen::Man;
 use crate::args::Task;
 use larder_base::version::{self, RedisVersion};
 use larder_config::param::{self, Param};
+use larder_stored::format;
 
 /// Parameters in `--help`; `--help-all` lists all.
 const COMMON: [&str; 14] = [
@@ -71,13 +72,19 @@ pub fn command() -> Command {
         .arg(file("check-config", "Check a configuration file and exit"))
         .arg(file("import-config", "Convert a redis.conf to TOML, print it and exit"))
         .arg(print("print-config", "Print the effective configuration as a file and exit"))
-        .arg(print("print-formats", "Print the format levels that this release reads and exit").hide_short_help(true))
+        .arg(print("print-formats", "Print the versions of the protocol between nodes and of the files, and exit").hide_short_help(true))
         .arg(print("healthcheck", "Check the running server that these arguments describe and exit").hide_short_help(true))
         .arg(print("print-parameters", "Print the table of parameters in Markdown").hide(true))
         .arg(Arg::new("help-all").long("help-all").action(ArgAction::HelpLong).help("Print help with all parameters"))
         .arg(version_flag())
         .args(param::listed().map(flag));
     with_help(command)
+}
+
+/// The text of `--print-formats`: one name and its version on each line.
+pub(crate) fn format_versions(protocol: u16) -> String {
+    let stored = format::ALL.map(|format| format!("{}: {}\n", format.name, format.version));
+    format!("protocol: {protocol}\n{}", stored.concat())
 }
 
 fn version_flag() -> Arg {

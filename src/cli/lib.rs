@@ -418,16 +418,11 @@ fn server(
 
     let mut startup = sources.configure_server()?;
     if matches.get_flag("print-config") {
-        return Ok(Invocation::Print(file::render(
-            &startup.config,
-            &startup.overridden,
-        )));
+        return Ok(Invocation::Print(file::render(&startup)));
     }
     if matches.get_flag("print-formats") {
-        return Ok(Invocation::Print(format!(
-            "{}\n",
-            startup.config.format_levels()
-        )));
+        let protocol = startup.config.protocol_version();
+        return Ok(Invocation::Print(help::format_versions(protocol)));
     }
 
     startup.warnings.extend(append_only::check_times(

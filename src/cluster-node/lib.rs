@@ -33,6 +33,7 @@
 //! - `task_yield`: cooperative yielding during long work
 //! - `tick`: the common tick of the periodic tasks
 //! - `dispatch`: handles the requests of other nodes
+//! - `protocol_check`: ends a start beside nodes of another version
 //! - `start`: creates a node and starts its tasks
 #![warn(unreachable_pub)]
 
@@ -46,6 +47,7 @@ pub mod limits;
 mod local_member;
 pub mod node;
 mod probes;
+pub mod protocol_check;
 mod pubsub;
 pub mod replication;
 mod reports;

@@ -19,6 +19,8 @@ pub(crate) const PEER_OUTBOUND_MAX: usize = 3 * CLUSTER_NODES_MAX;
 pub(crate) const PEER_INBOUND_MAX: usize = (3 + SENDERS_MAX) * CLUSTER_NODES_MAX;
 /// Concurrent handshakes of accepted links. A further one displaces the oldest.
 pub(crate) const PEER_HANDSHAKES_MAX: usize = 256;
+/// Longest time for which a start waits to learn the protocol version of the other nodes.
+pub(crate) const PROTOCOL_CHECK: Duration = Duration::from_secs(2);
 /// Timeout of a handshake.
 pub(crate) const PEER_HANDSHAKE: Duration = Duration::from_secs(3);
 /// Timeout of a connection attempt to a node.

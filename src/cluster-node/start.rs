@@ -11,11 +11,10 @@ use futures_util::future::LocalBoxFuture;
 use tokio::sync::{mpsc, watch};
 
 use super::node::{Node, NodeParts};
-use crate::control::bootstrap::files::BootstrapFileError;
 use crate::control::bootstrap::{self, BootstrapContext, occupants};
 use crate::control::{
-    admin, advertised_address, cleanup, controller, databases, departure, duplicate_nodes,
-    reconnect, recovery, registration, status,
+    admin, advertised_address, cleanup, controller, data_dir, databases, departure,
+    duplicate_nodes, reconnect, recovery, registration, status,
 };
 use crate::dispatch::RpcServer;
 use crate::events;
@@ -40,7 +39,6 @@ use crate::transport::noise::Secrets;
 use crate::transport::pool::{ConnectionPool, Identity};
 use crate::transport::threads::{NodeThreads, run_on};
 use larder_base::clock::millis;
-use larder_base::format::FormatLevels;
 use larder_base::rng::Rng;
 use larder_base::slot::SpreadDatabase;
 use larder_base::sort::ColdSort;
@@ -54,6 +52,7 @@ use larder_raft::node_identity;
 use larder_raft::{
     Consensus, ConsensusError, RaftTransport, StateFileError, Timing, TransportFuture, WriteMode,
 };
+use larder_stored::file::FileError;
 
 /// Settings of a node.
 #[derive(Clone, Debug)]
@@ -90,6 +89,13 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
+    pub(crate) fn secrets(&self) -> Secrets<'_> {
+        Secrets {
+            own: &self.cluster_secret,
+            accepted: self.accepted_secret.as_deref(),
+        }
+    }
+
     /// Replaces the wildcards in the advertised addresses by an address of this machine.
     async fn detect_addresses(&mut self, net: &dyn Net, seeds: &Seeds) {
         let client_ip = self.client_address.host.parse().ok();
@@ -115,7 +121,7 @@ impl NodeConfig {
     }
 
     /// The properties that the node registers in the slot table.
-    fn member(&self, id: NodeId, incarnation: u64, levels: FormatLevels) -> Member {
+    fn member(&self, id: NodeId, incarnation: u64) -> Member {
         Member {
             name: self.name.clone(),
             client_address: self.client_address.clone(),
@@ -123,19 +129,18 @@ impl NodeConfig {
             weight: self.weight,
             lease_ms: u32::try_from(self.node_timeout.as_millis()).unwrap_or(u32::MAX),
             has_dir: self.dir.is_some(),
-            levels,
             ..Member::new(NodeProcess { id, incarnation }, self.peer_address)
         }
     }
 
-    fn identity(&self, member: &Member, cluster: ClusterId) -> Identity {
+    fn identity(&self, member: &Member, cluster: ClusterId, protocol: u16) -> Identity {
         Identity {
             cluster_name: self.cluster_name.clone(),
             node_id: member.id,
             incarnation: member.incarnation,
-            levels: member.levels,
             cluster,
             peer_addr: self.peer_address,
+            protocol,
         }
     }
 }
@@ -146,7 +151,7 @@ pub enum StartError {
     #[error(transparent)]
     StateFile(#[from] StateFileError),
     #[error(transparent)]
-    BootstrapFile(#[from] BootstrapFileError),
+    File(#[from] FileError),
     #[error(transparent)]
     Consensus(#[from] ConsensusError),
     #[error("cannot listen for other nodes at {0}: {1}")]
@@ -189,7 +194,6 @@ fn metadata_of(member: &Member, spread: SpreadDatabase) -> NodeMetadata {
         name: member.name.clone(),
         has_dir: member.has_dir,
         spread,
-        levels: member.levels,
         ..Default::default()
     }
 }
@@ -229,18 +233,16 @@ async fn start_tasks(
     );
 
     let dir = config.dir.as_deref();
-    let levels = hub.config.load().format_levels();
-    let known_cluster = bootstrap::files::load_cluster_id(dir)?;
+    let known_cluster = data_dir::load_cluster_id(dir)?;
     if let Some((dir, saved)) = dir.zip(config.saved.as_ref())
         && known_cluster == Some(saved.table.cluster)
     {
-        node_identity::restore_only_member(dir, levels, saved)?;
+        node_identity::restore_only_member(dir, saved)?;
     }
 
     let storage = node_identity::open(
         dir,
         config.write_mode.clone(),
-        levels,
         hub.clock.unix_time(),
         &mut rng,
     )?;
@@ -250,17 +252,14 @@ async fn start_tasks(
     let raft = threads.raft().clone();
     let listeners = run_on(&raft, listen(Arc::clone(&net), config.listen.clone())).await?;
 
-    let member = config.member(id, incarnation, levels);
+    let member = config.member(id, incarnation);
     let cluster = known_cluster.unwrap_or_default();
-    let (identity, identity_changes) = watch::channel(config.identity(&member, cluster));
-    let secrets = Secrets {
-        own: &config.cluster_secret,
-        accepted: config.accepted_secret.as_deref(),
-    };
+    let protocol = hub.config.load().protocol_version();
+    let (identity, identity_changes) = watch::channel(config.identity(&member, cluster, protocol));
     let pool = ConnectionPool::new(
         Arc::clone(&net),
         identity_changes,
-        secrets,
+        config.secrets(),
         hub.clock.clone(),
         threads,
     );
@@ -475,31 +474,19 @@ async fn run_bootstrap(hub: Arc<Hub>, context: BootstrapContext) {
     }
 }
 
-/// Adds the cluster's id and format level to the identity for peers, and the level to the state
-/// file.
+/// Adds the cluster's id to the identity for peers, once the node has one.
 async fn follow_cluster(node: Arc<Node>, joined: watch::Sender<bool>) {
     let mut tables = node.ownership().subscribe_to_newest();
-    while let Ok(table) = tables
+    let first = tables
         .wait_for(|table| table.cluster.is_bootstrapped())
-        .await
-        .map(|table| table.clone())
-    {
-        joined.send_replace(true);
-        node.identity().send_if_modified(|identity| {
-            let levels = FormatLevels {
-                oldest: identity.levels.oldest.max(table.level),
-                ..identity.levels
-            };
-            let differs = identity.cluster != table.cluster || identity.levels != levels;
-            identity.cluster = table.cluster;
-            identity.levels = levels;
-            differs
-        });
-        node.consensus().raise_level(table.level).await;
-        if tables.changed().await.is_err() {
-            return;
-        }
-    }
+        .await;
+    let Ok(cluster) = first.map(|table| table.cluster) else {
+        return;
+    };
+
+    joined.send_replace(true);
+    node.identity()
+        .send_if_modified(|identity| std::mem::replace(&mut identity.cluster, cluster) != cluster);
 }
 
 /// Announces that this node cannot vote at present. It still looks alive, so the leader would keep

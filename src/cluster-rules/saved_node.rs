@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use crate::id::NodeId;
 use crate::slot_set::SlotSet;
 use crate::slot_table::{SlotRange, SlotTable, TableVersion};
-use larder_base::format::{FormatLevels, UnknownLevel};
 
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +24,11 @@ pub struct SavedNode {
 }
 
 impl SavedNode {
+    /// Whether its cluster had no other member.
+    pub fn was_only_member(&self) -> bool {
+        matches!(self.table.members.as_slice(), [only] if only.id == self.id)
+    }
+
     /// The slots of this snapshot that have started empty since, by the `table` that lists the next
     /// process.
     pub fn lost_slots(&self, table: &SlotTable) -> SlotSet {
@@ -50,69 +54,12 @@ impl SavedNode {
         }
         untraced.without(&table.in_sync_slots(self.id))
     }
-
-    /// The format level, a colon and hexadecimal digits, because tools print the auxiliary fields
-    /// of a file.
-    pub fn encode(&self) -> String {
-        let bytes = postcard::to_vec(self).unwrap_or_default();
-        let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        // The table has no level before the bootstrap.
-        let level = self.table.level.max(FormatLevels::default().oldest);
-        format!("{level}:{digits}")
-    }
-
-    /// The reverse of [`Self::encode`]; `None` for invalid text.
-    ///
-    /// # Errors
-    /// The text has a level that is not among the `known` ones.
-    pub fn decode(text: &[u8], known: FormatLevels) -> Result<Option<Self>, UnknownLevel> {
-        let Some((level, digits)) = str::from_utf8(text)
-            .ok()
-            .and_then(|text| text.split_once(':'))
-        else {
-            return Ok(None);
-        };
-        let Ok(level) = level.parse() else {
-            return Ok(None);
-        };
-        known.check(level)?;
-        let byte = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
-        let bytes: Option<Vec<u8>> = digits.as_bytes().chunks(2).map(byte).collect();
-        let node = bytes.and_then(|bytes| postcard::from_bytes::<Self>(&bytes).ok());
-        Ok(node.filter(|node| node.table.validate().is_ok()))
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{FormatLevels, SavedNode, UnknownLevel};
+    use super::SavedNode;
     use crate::slot_table::examples::{lose, member, replicated};
-
-    fn saved() -> SavedNode {
-        let table = replicated(2, 1);
-        SavedNode {
-            id: member(1).id,
-            incarnation: 3,
-            table,
-            complete: vec![(0, 9)],
-            outdated: vec![(20, 29)],
-        }
-    }
-
-    #[test]
-    fn only_this_release_and_the_next_read_a_saved_node() {
-        let node = saved();
-        let level = node.table.level;
-        let decode = |known| SavedNode::decode(node.encode().as_bytes(), known);
-        for release in [level, level + 1] {
-            assert_eq!(
-                decode(FormatLevels::of_release(release)),
-                Ok(Some(node.clone()))
-            );
-        }
-        let known = FormatLevels::of_release(level + 2);
-        assert_eq!(decode(known), Err(UnknownLevel { level, known }));
-    }
 
     #[test]
     fn only_slots_that_no_copy_continues_are_lost() {
@@ -132,32 +79,5 @@ mod tests {
             };
             assert_eq!(node.lost_slots(&table).len(), expected);
         }
-    }
-
-    #[test]
-    fn invalid_text_is_no_saved_node() {
-        let mut node = saved();
-        let text = node.encode();
-        node.table.members.clear();
-        for text in [
-            "",
-            "00",
-            "x:00",
-            &text[..text.len() - 2],
-            &text.replace('0', "é"),
-            &node.encode(),
-        ] {
-            assert_eq!(
-                SavedNode::decode(text.as_bytes(), FormatLevels::default()),
-                Ok(None),
-                "{text}"
-            );
-        }
-    }
-
-    #[test]
-    fn a_node_that_stops_before_the_bootstrap_can_start_again() {
-        let text = SavedNode::default().encode();
-        assert!(SavedNode::decode(text.as_bytes(), FormatLevels::default()).is_ok());
     }
 }

@@ -8,7 +8,7 @@ use crate::param::{self, Param};
 use crate::params::{Config, PARAMS};
 use crate::redis::Dialect;
 use crate::secret::HIDDEN;
-use crate::sources::{Setting, Source};
+use crate::sources::{Setting, Source, Startup};
 use larder_base::file;
 use std::fs;
 use std::ops::Range;
@@ -139,11 +139,14 @@ fn word(value: &Value) -> Option<String> {
     }
 }
 
-/// A complete file for `config`, with each parameter's documentation. The secrets among
-/// `overridden` are commented out, without their values.
-pub fn render(config: &Config, overridden: &[&str]) -> String {
+/// A complete file for a configuration, with each parameter's documentation. Defaults are commented
+/// out, so that the file neither keeps an old default nor names a parameter that may go. So are the
+/// secrets from the environment and from flags, without their values.
+pub fn render(startup: &Startup) -> String {
+    let config = &startup.config;
     let mut text = String::from(
         "# Configuration of Larder with every parameter, as printed by `larder --print-config`.\n\
+         # The commented values are the defaults. To change one, remove its #.\n\
          # Precedence: flag (--maxmemory 1gb), environment variable (LARDER_MAXMEMORY=1gb), this file, default.\n\
          # `larder --check-config FILE` checks a file without starting the server.\n",
     );
@@ -152,14 +155,15 @@ pub fn render(config: &Config, overridden: &[&str]) -> String {
     for param in param::effective() {
         // An unlisted parameter needs a line if it was changed, or the file would result in another
         // configuration.
-        if !param.listed && param.print(config) == param.print(&defaults) {
+        let is_default = param.print(config) == param.print(&defaults);
+        if !param.listed && is_default {
             continue;
         }
         if param.section != section {
             section = param.section;
             text.push_str(&format!("\n# ==== {section} ====\n"));
         }
-        let is_hidden = is_withheld(param, overridden) && !param.print(config).is_empty();
+        let is_hidden = is_withheld(param, &startup.overridden) && !param.print(config).is_empty();
         let value = if is_hidden {
             Value::from(HIDDEN)
         } else {
@@ -169,7 +173,8 @@ pub fn render(config: &Config, overridden: &[&str]) -> String {
         for line in wrapped(&comment_for(param, &value)) {
             text.push_str(&format!("# {line}\n"));
         }
-        let mark = if is_hidden { "#" } else { "" };
+        let is_implied = is_default && !startup.explicit.contains(&param.name);
+        let mark = if is_hidden || is_implied { "#" } else { "" };
         text.push_str(&format!("{mark}{} = {value}\n", param.name));
     }
     text
@@ -302,6 +307,7 @@ mod tests {
     use super::{is_redis_conf, parse, render, rewrite};
     use crate::params::{Config, PARAMS};
     use crate::redis::Dialect;
+    use crate::sources::Startup;
     use crate::sources::configure;
     use std::fs;
     use std::path::Path;
@@ -400,7 +406,11 @@ mod tests {
             let param = crate::param::find(name).expect(name);
             param.assign(&mut config, text).expect(name);
         }
-        assert_eq!(read(&render(&config, &[])), config);
+        let startup = Startup {
+            config,
+            ..Startup::default()
+        };
+        assert_eq!(read(&render(&startup)), startup.config);
     }
 
     #[test]
@@ -451,9 +461,9 @@ mod tests {
 
     #[test]
     fn the_default_file_has_the_listed_parameters() {
-        let text = render(&Config::default(), &[]);
+        let text = render(&Startup::default());
         for param in PARAMS {
-            let line = format!("{} = ", param.name);
+            let line = format!("#{} = ", param.name);
             assert_eq!(
                 text.lines().any(|known| known.starts_with(&line)),
                 param.listed,

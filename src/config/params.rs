@@ -19,7 +19,6 @@ use crate::secret::{Lines, Secret};
 use crate::types::{
     BindAddress, FileMode, Fixed, MemoryLimit, NodeName, OutputLimits, Percentiles, Value,
 };
-use larder_base::format::FormatLevels;
 use larder_base::limits::{
     BACKPRESSURE_MAX_BYTES, BULK_LIMIT_MIN, CLUSTER_NODES_MAX, DATABASES_MAX, READ_BYTES,
     SHARDS_MAX,
@@ -423,8 +422,8 @@ parameters! {
         /// `cluster-node-timeout` bounds the lag of a replica in sync.
         min_replicas_max_lag: u64 = Param::integer("min-replicas-max-lag", 0, i32::MAX as i64, "10")
             .alias(&["min-slaves-max-lag"]).mutable();
-        /// For tests of upgrades: the server acts as a release with this format level. 0 for that
-        /// of this release.
+        /// For tests of upgrades: the node acts as a release with this version of the protocol
+        /// between nodes. 0 for that of this release.
         debug_format_level: u16 = Param::integer("debug-format-level", 0, 1000, "0");
         /// For tests of restarts: microseconds by which each key delays the load of a snapshot.
         debug_load_delay: u64 = Param::integer("debug-load-delay", 0, 1_000_000, "0");
@@ -546,11 +545,11 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The format levels that this server reads.
-    pub fn format_levels(&self) -> FormatLevels {
+    /// The version of the protocol between nodes that this server names.
+    pub fn protocol_version(&self) -> u16 {
         match self.debug_format_level {
-            0 => FormatLevels::default(),
-            level => FormatLevels::of_release(level),
+            0 => larder_base::version::PROTOCOL_VERSION,
+            version => version,
         }
     }
 

@@ -111,6 +111,18 @@ pub struct SnapshotPaths {
     pub owner: PathBuf,
 }
 
+impl SnapshotPaths {
+    /// The paths that belong to an RDB file.
+    pub fn beside(rdb: PathBuf) -> Self {
+        Self {
+            restart: with_suffix(&rdb, ".restart"),
+            outdated: with_suffix(&rdb, ".outdated"),
+            owner: with_suffix(&rdb, ".owner"),
+            rdb,
+        }
+    }
+}
+
 impl Config {
     /// `None` without `dir`.
     pub fn snapshot_paths(&self) -> Option<SnapshotPaths> {
@@ -118,11 +130,6 @@ impl Config {
             return None;
         }
         let rdb = Path::new(&self.dir).join(&self.dbfilename.0);
-        Some(SnapshotPaths {
-            restart: with_suffix(&rdb, ".restart"),
-            outdated: with_suffix(&rdb, ".outdated"),
-            owner: with_suffix(&rdb, ".owner"),
-            rdb,
-        })
+        Some(SnapshotPaths::beside(rdb))
     }
 }

@@ -15,7 +15,6 @@ use larder_base::file::{create, remove, sync_directory_of, with_suffix};
 use larder_base::os::{OS, OperatingSystem};
 use larder_base::text::counted;
 use larder_base::text::human_memory;
-use larder_config::Config;
 use larder_config::persistence::SnapshotPaths;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{Restriction, SavePace};
@@ -114,16 +113,15 @@ impl Drop for ReplacingFile {
     }
 }
 
-/// The file that a start loads, which may be missing; `None` without `dir`.
-pub(crate) fn current_path(config: &Config) -> Option<PathBuf> {
-    let SnapshotPaths { rdb, restart, .. } = config.snapshot_paths()?;
+/// The file that a start loads, which may be missing.
+pub fn current_path(paths: &SnapshotPaths, is_node: bool) -> &Path {
     // A node loads only the snapshot of its shutdown, so a backup must not hide that one.
-    let is_replaced = rdb.exists() && !config.is_clustered();
-    Some(if restart.exists() && !is_replaced {
-        restart
+    let is_replaced = paths.rdb.exists() && !is_node;
+    if paths.restart.exists() && !is_replaced {
+        &paths.restart
     } else {
-        rdb
-    })
+        &paths.rdb
+    }
 }
 
 /// Renames the RDB file, if there is one. That makes a new restart file the current snapshot.

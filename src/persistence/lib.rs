@@ -15,6 +15,8 @@
 //!
 //! save       walks the keys into an RDB file or stream, at a bounded rate
 //! dir_owner  tells which of several servers may save the restart file
+//!
+//! node_field encodes the state of a cluster node for its last snapshot
 //! ```
 #![warn(unreachable_pub)]
 
@@ -22,6 +24,7 @@ pub mod dir_owner;
 pub mod file;
 pub mod jobs;
 mod load;
+pub mod node_field;
 pub mod redis;
 pub mod restart;
 pub mod save;

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crate::save::{JOURNAL_FIELD, KEYS_FIELD, NODE_FIELD, RESTART_HEAD_SECTIONS, TIME_FIELD};
+use crate::node_field;
+use crate::save::{JOURNAL_FIELD, KEYS_FIELD, RESTART_HEAD_SECTIONS, TIME_FIELD};
 use larder_base::clock::UnixTime;
-use larder_base::format::UnknownLevel;
 use larder_base::lock::Mutex;
 use larder_base::slot::{SLOT_COUNT, Slot};
 use larder_cluster_rules::saved_node::SavedNode;
@@ -37,6 +37,7 @@ use larder_store::snapshot::load::{LOADED_PER_STEP, LoadedKey};
 use larder_store::value::compressed::Compressible;
 use larder_store::value::rdb::{self, RdbReader, kind, opcode};
 use larder_store::value::{Thresholds, Value};
+use larder_stored::format::Unreadable;
 
 /// The end of a file from a Redis with `rdbchecksum no`. Zeros alone are what damage leaves, too.
 const END_WITHOUT_CHECKSUM: &[u8] = &[opcode::END, 0, 0, 0, 0, 0, 0, 0, 0];
@@ -50,16 +51,9 @@ const LOG_MS: u64 = 5_000;
 /// The result of a load. `hub.persistence` has the numbers.
 #[derive(Debug, Default)]
 pub(crate) struct Loaded {
-    /// The state of the cluster node that wrote the file at its shutdown.
-    pub node: Option<SavedNode>,
     pub skipped: SkippedKeys,
     /// The reason why the file was not read to its end.
     pub error: Option<ReadError>,
-    /// The file is older than the last writes of its cluster, as far as this node can tell. No key
-    /// was loaded.
-    pub is_outdated: bool,
-    /// A node has written the file in a format that this release does not read. No key was loaded.
-    pub unknown_level: Option<UnknownLevel>,
     /// The number of keys that a restart file names.
     pub saved_keys: Option<u64>,
     /// The Unix time that the file names. Files from before Redis 3.2 have none.
@@ -102,7 +96,7 @@ struct LoadOrder {
 }
 
 /// Loads a file of `bytes` into the keyspace. A shutdown waits for it, because clients may have
-/// written. A cluster node loads only a file that a node wrote at its shutdown.
+/// written.
 pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, is_restart_file: bool) -> Loaded {
     let clock_offset_ms = wall_offset_ms(hub);
     let config = hub.config.load();
@@ -117,28 +111,12 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, is_restart_file: boo
     };
 
     let is_own = matches!(parts, Parts::Own(_));
-    let mut loaded = Loaded::default();
     let mut dictionaries = Dictionaries::default();
     let head = if is_own {
         read_head(file, bytes)
     } else {
         Vec::new()
     };
-
-    if hub.cluster.is_enabled() {
-        match field(&head, NODE_FIELD).map_or(Ok(None), |value| {
-            SavedNode::decode(value, config.format_levels())
-        }) {
-            Ok(Some(node)) => loaded.node = Some(node),
-            other => {
-                return Loaded {
-                    is_outdated: true,
-                    unknown_level: other.err(),
-                    ..loaded
-                };
-            }
-        }
-    }
 
     // The dictionaries must come before any key. An RDB file may come from anywhere, so it gets no
     // bytes to the decoder, whatever its contents claim.
@@ -157,7 +135,7 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, is_restart_file: boo
             logged_ms: hub.clock.wall_ms(),
             ..LoadOrder::default()
         }),
-        loaded: Mutex::new(loaded),
+        loaded: Mutex::default(),
         dictionaries,
     };
 
@@ -202,7 +180,7 @@ fn restore_journals(hub: &Hub, loaded: &mut Loaded) {
     let is_intact = loaded.error.is_none()
         && loaded.skipped.total() == 0
         && hub.persistence.status().load.damaged_sections == 0;
-    if loaded.node.is_none() || !is_intact {
+    if !hub.cluster.is_enabled() || !is_intact {
         return;
     }
 
@@ -217,14 +195,32 @@ fn restore_journals(hub: &Hub, loaded: &mut Loaded) {
     }
 }
 
-/// The state of the cluster node that wrote a file at its shutdown. It reads only the first
-/// section.
-pub(crate) fn saved_node(hub: &Hub, file: &File, bytes: u64) -> Option<SavedNode> {
-    SavedNode::decode(
-        field(&read_head(file, bytes), NODE_FIELD)?,
-        hub.config.load().format_levels(),
-    )
-    .ok()?
+/// Checks the versions at the start of a file. Returns the state of the cluster node that wrote it
+/// at its shutdown, if this server is a node, too.
+///
+/// # Errors
+/// This program does not read the format of the file, or that of the state.
+pub(crate) fn inspect(hub: &Hub, file: &File, bytes: u64) -> Result<Option<SavedNode>, Unreadable> {
+    let whole = FileRange {
+        file,
+        start: 0,
+        end: bytes,
+    };
+    // The load reports all other faults.
+    if let Err(FormatError::Newer(version)) =
+        Format::parse(&whole.first(HEADER_BYTES).unwrap_or_default())
+    {
+        return Err(version.into());
+    }
+
+    if !hub.cluster.is_enabled() {
+        return Ok(None);
+    }
+    let head = read_head(file, bytes);
+    let field = head
+        .iter()
+        .find(|(name, _)| name == node_field::NAME.as_bytes());
+    field.map(|(_, text)| node_field::decode(text)).transpose()
 }
 
 /// The names and values of the auxiliary fields at the start of one of Larder's files. There are
@@ -246,12 +242,6 @@ fn read_head(file: &File, bytes: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
         }
     }
     fields
-}
-
-fn field<'a>(head: &'a [(Vec<u8>, Vec<u8>)], wanted: &str) -> Option<&'a [u8]> {
-    head.iter()
-        .find(|(name, _)| name == wanted.as_bytes())
-        .map(|(_, value)| &value[..])
 }
 
 fn parse_number(digits: &[u8]) -> Option<u64> {

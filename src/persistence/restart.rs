@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{anyhow, bail};
+use anyhow::{Context, anyhow, bail};
 use tracing::{info, warn};
 
 use crate::dir_owner;
@@ -18,12 +18,11 @@ use crate::file::{self, ReplacingFile};
 use crate::jobs::JobRunner;
 use crate::load;
 use crate::save::{Recipient, SaveOptions};
-use larder_base::file::{create, create_directory, open, remove, with_suffix};
+use larder_base::file::{create, create_directory, is_missing, open, remove, with_suffix};
 use larder_base::text::{counted, duration, human_memory};
 use larder_cluster_rules::saved_node::SavedNode;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_config::Config;
-use larder_config::redis::Dialect;
 use larder_hub::Hub;
 use larder_hub::mailboxes::persistence::{Restriction, SavePace};
 use larder_rdb::item::FormatError;
@@ -37,13 +36,8 @@ pub struct Snapshot {
     path: PathBuf,
     /// The restart file, if it lies beside an RDB file that takes its place.
     replaced: Option<PathBuf>,
-}
-
-impl Snapshot {
-    /// The state of the cluster node that has saved it, before the load.
-    pub fn node(&self, hub: &Hub) -> Option<SavedNode> {
-        load::saved_node(hub, &self.file, self.bytes)
-    }
+    /// The state of the cluster node that has saved it at its shutdown; `None` for a single server.
+    pub node: Option<SavedNode>,
 }
 
 /// The state that an earlier process of this node has saved with the keys that are loaded now.
@@ -118,8 +112,7 @@ fn keep_original(path: &Path, opened: Option<&File>) -> io::Result<PathBuf> {
 /// Opens the snapshot in `dir`. Commands get LOADING from now on.
 ///
 /// # Errors
-/// No snapshot could be saved in `dir`, or an RDB file that cannot be opened is required or hides a
-/// restart file.
+/// No snapshot could be saved in `dir`, or the one in it cannot be opened or has an unknown format.
 pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapshot>> {
     if config.dir.is_empty() && !config.save.0.is_empty() {
         warn!("save is ignored, because there is no directory for snapshots; set --dir");
@@ -130,9 +123,10 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
         );
     }
 
-    let Some((paths, path)) = config.snapshot_paths().zip(file::current_path(config)) else {
+    let Some(paths) = config.snapshot_paths() else {
         return Ok(None);
     };
+    let path = file::current_path(&paths, config.is_clustered()).to_owned();
 
     // A cluster node creates and checks the directory with its state.
     if !config.is_clustered() && config.saves_unasked() {
@@ -153,25 +147,15 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
 
     let file = match open(&path) {
         Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => {
-            let problem = format!("cannot open the snapshot: {error}");
-            if let Some(restart) = replaced {
-                return Err(conflict(&path, &restart, &problem));
-            }
-            if path == paths.rdb && requires_rdb_file(hub) {
-                bail!(
-                    "{}: {problem}; let this user read it, or move it away to start empty",
-                    path.display()
-                );
-            }
-            LoadedFile { path }.keep(&format!("{problem}; starting without its keys"));
-            hub.retire_restart_file();
-            return Ok(None);
-        }
+        Err(error) if is_missing(&error) => return Ok(None),
+        Err(error) => bail!(
+            "{}: cannot open the snapshot: {error}; let this user read it",
+            path.display()
+        ),
     };
 
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
+    let node = load::inspect(hub, &file, bytes).with_context(|| path.display().to_string())?;
     hub.persistence
         .begin_load(bytes.max(1), hub.clock.unix_time());
     Ok(Some(Snapshot {
@@ -180,16 +164,25 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
         is_restart_file: path != paths.rdb,
         path,
         replaced,
+        node,
     }))
 }
 
-/// Whether the start fails if it cannot load all of an intact RDB file, as that of Redis does.
-fn requires_rdb_file(hub: &Hub) -> bool {
-    hub.config.dialect() == Dialect::Redis && !hub.config.load().is_clustered()
+/// The error of a start that cannot load all of an intact file.
+fn refusal(snapshot: &Snapshot, problem: &str) -> anyhow::Error {
+    // A write during the load removes the restart file.
+    if !snapshot.path.exists() {
+        keep(&snapshot.path, Some(&snapshot.file), problem);
+    }
+    anyhow!(
+        "{}: {problem}. Let the server that has written it save it without that, or raise `databases` if that is \
+        too low. To go on with the other keys, start on an empty dir, and run `larder import` with this file",
+        snapshot.path.display()
+    )
 }
 
-/// The error of a start that cannot load all of the RDB file, while there is a restart file, too.
-/// That may be the only good snapshot, and the next stop would overwrite it.
+/// The error of a start with a damaged RDB file, while there is a restart file, too. That may be
+/// the only good snapshot, and the next stop would overwrite it.
 fn conflict(rdb: &Path, restart: &Path, problem: &str) -> anyhow::Error {
     anyhow!(
         "{}: {problem}; remove it to load {}, or remove that file to start all the same",
@@ -224,12 +217,17 @@ fn check_writable(path: &Path) -> io::Result<()> {
 /// Loads the snapshot and logs the result. Returns the state of the cluster node that has saved it.
 ///
 /// # Errors
-/// A node has saved it at a format level that this release does not read, or an RDB file that is
-/// not loaded in full is required or hides a restart file.
+/// The file is intact but cannot be loaded whole, or is damaged and hides a restart file.
 pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option<RestoredNode>> {
     let Some(snapshot) = snapshot else {
         return Ok(None);
     };
+    if hub.cluster.is_enabled() && snapshot.node.is_none() {
+        let problem = "it is not from a node's shutdown, so its keys may be outdated; `larder import` loads them all the same";
+        keep(&snapshot.path, Some(&snapshot.file), problem);
+        return Ok(None);
+    }
+
     let name = snapshot.path.display();
     info!("loading {name} ({})", human_memory(snapshot.bytes));
     let loaded = load::load(
@@ -238,26 +236,19 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
         snapshot.bytes,
         snapshot.is_restart_file,
     );
-    if let Some(level) = loaded.unknown_level {
-        bail!("{name}: {level}");
-    }
-
     let status = hub.persistence.status().load;
-    if !loaded.is_outdated {
-        let seconds = hub.clock.unix_time().since(status.started_at).as_secs_f64();
-        let evicted = hub.keyspace.removals().evicted;
-        let age = loaded.saved_seconds.map_or_else(
-            || "unknown".to_owned(),
-            |saved| duration((status.started_at.as_millis() / 1000).saturating_sub(saved) * 1000),
-        );
-        info!(
-            "loaded {} in {seconds:.2} s; {} had expired, {evicted} were evicted; the snapshot's age is {age}",
-            counted(status.keys, "key"),
-            status.expired_keys
-        );
-    }
+    let seconds = hub.clock.unix_time().since(status.started_at).as_secs_f64();
+    let evicted = hub.keyspace.removals().evicted;
+    let age = loaded.saved_seconds.map_or_else(
+        || "unknown".to_owned(),
+        |saved| duration((status.started_at.as_millis() / 1000).saturating_sub(saved) * 1000),
+    );
+    info!(
+        "loaded {} in {seconds:.2} s; {} had expired, {evicted} were evicted; the snapshot's age is {age}",
+        counted(status.keys, "key"),
+        status.expired_keys
+    );
 
-    let outdated = "it is not from a node's shutdown, so its keys may be outdated; `larder import` loads them all the same";
     let read_keys = status.keys + status.expired_keys + loaded.skipped.total();
     let lost = loaded.saved_keys.map(|keys| {
         format!(
@@ -271,7 +262,6 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
             None | Some(ReadError::Format(FormatError::UnknownType(_)))
         );
     let problems = [
-        loaded.is_outdated.then(|| outdated.to_owned()),
         loaded
             .error
             .map(|reason| format!("cannot read all of it: {reason}")),
@@ -287,14 +277,11 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
     let problems: Vec<String> = problems.into_iter().flatten().collect();
     let problem = problems.join("; ");
 
-    match snapshot.replaced {
-        Some(restart) if problem.is_empty() => remove_replaced(&snapshot.path, &restart),
-        Some(restart) => return Err(conflict(&snapshot.path, &restart, &problem)),
+    match &snapshot.replaced {
+        Some(restart) if problem.is_empty() => remove_replaced(&snapshot.path, restart),
         None if problem.is_empty() => {}
-        None if is_intact && !snapshot.is_restart_file && requires_rdb_file(hub) => bail!(
-            "{name}: {problem}; in Redis, delete or convert what Larder cannot load and save \
-             again, or move the file away to start empty"
-        ),
+        _ if is_intact => return Err(refusal(&snapshot, &problem)),
+        Some(restart) => return Err(conflict(&snapshot.path, restart, &problem)),
         None => keep(&snapshot.path, Some(&snapshot.file), &problem),
     }
 
@@ -303,7 +290,7 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
     let file = LoadedFile {
         path: snapshot.path,
     };
-    Ok(loaded.node.map(|node| RestoredNode { node, file }))
+    Ok(snapshot.node.map(|node| RestoredNode { node, file }))
 }
 
 /// Serves all keys.

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;
 
+use crate::node_field;
 use larder_base::clock::thread_cpu_ns;
 use larder_base::cpu_yield::yield_cpu;
 use larder_base::rng::Rng;
@@ -21,8 +22,6 @@ use larder_store::compression::dictionary_exchange::DICTIONARY_FIELD;
 use larder_store::snapshot::records::RecordBuffer;
 use larder_store::snapshot::walk::{SnapshotWalk, WalkStep, find_field_ttl_keys};
 
-/// The auxiliary field with the state of a cluster node that has shut down.
-pub(crate) const NODE_FIELD: &str = "larder-node";
 /// The auxiliary field at the end of a file with its slots, as in `0-99 200-299`.
 pub const SLOTS_FIELD: &str = "larder-slots";
 /// The auxiliary field of a restart file with its number of keys. That at its start is an upper
@@ -165,7 +164,7 @@ fn write_head(
         hub.keyspace.plain_bytes().to_string().as_bytes(),
     )?;
     if let Some((node, _)) = options.node {
-        writer.field(NODE_FIELD, node.encode().as_bytes())?;
+        writer.field(node_field::NAME, node_field::encode(node).as_bytes())?;
     }
     for (name, value) in fields {
         writer.field(name, value)?;

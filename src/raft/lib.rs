@@ -60,8 +60,7 @@ use types::{Proposal, Raft, RaftRuntime};
 
 pub use crate::reconfigure::ReconfigureOutcome;
 pub use crate::state_file::{
-    STATE_FILE, StateFileError, StoredState, check as check_state_file,
-    check_body as check_state_body,
+    STATE_FILE, StateFileError, StoredState, check as check_state_file, read as read_state_file,
 };
 pub use error::ConsensusError;
 pub use network::{RaftMessage, RaftReply, RaftTransport, TransportFuture, check as check_message};
@@ -426,13 +425,6 @@ impl Consensus {
             }
             let to = self.successor(voters).ok_or(ConsensusError::NoSuccessor)?;
             self.transfer_leadership(to).await
-        })
-    }
-
-    /// Writes the state file at this format level from now on, unless it has a higher one.
-    pub fn raise_level(&self, level: u16) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            self.shared.storage.raise_level(level).await;
         })
     }
 

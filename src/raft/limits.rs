@@ -31,6 +31,3 @@ pub(crate) const RAFT_LOG_MAX: usize = 65_536;
 pub(crate) const RAFT_MESSAGE_MAX_BYTES: usize = PEER_CONTROL_MAX_BYTES;
 
 const _: () = assert!(RAFT_ENTRY_MAX_BYTES < RAFT_MESSAGE_MAX_BYTES);
-
-/// Largest Raft state file that is read.
-pub(crate) const RAFT_STATE_MAX_BYTES: usize = 64 * 1024 * 1024;

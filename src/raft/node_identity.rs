@@ -12,12 +12,12 @@
 use std::path::Path;
 
 use larder_base::clock::UnixTime;
-use larder_base::format::FormatLevels;
 use larder_base::rng::Rng;
 use larder_cluster_rules::id::NodeId;
 use larder_cluster_rules::saved_node::SavedNode;
+use larder_stored::format::RAFT_STATE;
 
-use super::state_file::{StateFile, StateFileError, StoredState, encode};
+use super::state_file::{StateFile, StateFileError, StoredState};
 use super::storage::{RaftStorage, WriteMode};
 
 /// Opens the Raft storage of the node; [`RaftStorage::identity`] returns the identity. Blocks, so
@@ -28,13 +28,12 @@ use super::storage::{RaftStorage, WriteMode};
 pub fn open(
     dir: Option<&Path>,
     mode: WriteMode,
-    known: FormatLevels,
     now: UnixTime,
     rng: &mut Rng,
 ) -> Result<RaftStorage, StateFileError> {
     let new_id = NodeId::random(rng);
     match dir {
-        Some(dir) => RaftStorage::open_directory(dir, mode, known, new_id, now.as_millis()),
+        Some(dir) => RaftStorage::open_directory(dir, mode, new_id, now.as_millis()),
         None => Ok(RaftStorage::in_memory(new_id)),
     }
 }
@@ -45,19 +44,14 @@ pub fn open(
 ///
 /// # Errors
 /// As for [`open`].
-pub fn restore_only_member(
-    dir: &Path,
-    known: FormatLevels,
-    saved: &SavedNode,
-) -> Result<(), StateFileError> {
-    if !matches!(saved.table.members.as_slice(), [only] if only.id == saved.id) {
+pub fn restore_only_member(dir: &Path, saved: &SavedNode) -> Result<(), StateFileError> {
+    if !saved.was_only_member() {
         return Ok(());
     }
-    let (file, None) = StateFile::open(dir, known)? else {
+    let (file, None) = StateFile::open(dir)? else {
         return Ok(());
     };
     let mut state = StoredState {
-        level: saved.table.level,
         node: saved.id,
         incarnation: saved.incarnation,
         generation: saved.table.generation,
@@ -68,5 +62,5 @@ pub fn restore_only_member(
         "{}: the state file is missing; this node continues from its snapshot",
         dir.display()
     );
-    file.write(&encode(&state)?)
+    file.write(&RAFT_STATE.encode_file(&state))
 }

@@ -1,47 +1,39 @@
 //! State file `cluster.state`: the node id and the Raft state of a voter, in one small file.
 //!
 //! The file is replaced as a whole: new file, fsync, rename, fsync of the directory. So a crash
-//! leaves either the old or the new version. With a damaged file, an unknown format level or a
-//! foreign file, the node refuses to start and reports the reason. The directory is locked while
-//! the file is open, so two processes never share a node id. A second file reserves some space,
-//! which the node uses when the disk is full.
-//!
-//! Format: magic, [format level](larder_base::format) (u16, little endian), the state in postcard,
-//! FNV-1a of all that (u64, little endian).
+//! leaves either the old or the new version. With a file that it cannot read, the node refuses to
+//! start and reports the reason. The directory is locked while the file is open, so two processes
+//! never share a node id. A second file reserves some space, which the node uses when the disk is
+//! full.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use openraft::EntryPayload;
-use postcard::{DeserializerError, SerializerError, UnexpectedEnd};
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{RAFT_LOG_MAX, RAFT_STATE_MAX_BYTES};
+use crate::limits::RAFT_LOG_MAX;
 use larder_base::file;
-use larder_base::format::{FormatLevels, UnknownLevel};
 use larder_cluster_rules::generation::Generation;
 use larder_cluster_rules::id::NodeId;
 use larder_cluster_rules::slot_table::{SlotTable, TableChange};
+use larder_stored::file::{FileError, InvalidFile};
+use larder_stored::format::{RAFT_STATE, Unreadable};
 
 use super::types::{Entry, LogId, Membership, SnapshotMeta, Vote};
 
 /// Name of the file in the data directory.
-pub const STATE_FILE: &str = "cluster.state";
+pub const STATE_FILE: &str = RAFT_STATE.format.name;
 /// Name of the new version until it replaces the old one.
 const STATE_FILE_NEW: &str = "cluster.state.new";
-/// First bytes of the file.
-const MAGIC: [u8; 8] = *b"LARDERCS";
 /// Name of the file that reserves space for the new version.
 const RESERVE_FILE: &str = "cluster.reserve";
 /// Space that it reserves beyond the size of the state file.
 const RESERVE_BYTES: u64 = 256 * 1024;
-const HEAD_BYTES: usize = MAGIC.len() + 2;
-const TAIL_BYTES: usize = 8;
 
 /// Highest valid index and term.
 pub(super) const TERM_AND_INDEX_MAX: u64 = u64::MAX / 2;
@@ -54,33 +46,8 @@ pub enum StateFileError {
     /// Another process has locked the directory.
     #[error("data directory {0}: another Larder process uses this directory")]
     Locked(PathBuf),
-    #[error("{0}: {1}")]
-    File(PathBuf, io::Error),
-    #[error(
-        "{0}: {1}; remove the file. The node then joins the other nodes as a new one, or continues from its snapshot if \
-        it was the only node. If it finds neither, remove cluster.id and cluster.promise, too, to create a new cluster"
-    )]
-    Invalid(PathBuf, InvalidState),
-    #[error("{0}: {1}")]
-    Level(PathBuf, UnknownLevel),
-    #[error("cannot encode the raft state: {0}")]
-    Encoding(SerializerError<Infallible, Infallible>),
-}
-
-/// Reason that the content of a state file is refused.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidState {
-    /// The file is too large, or does not start like a state file.
-    #[error("it is not a Larder state file")]
-    NotStateFile,
     #[error(transparent)]
-    Level(UnknownLevel),
-    #[error("it is damaged: the checksum is wrong")]
-    Checksum,
-    #[error("it cannot be decoded: {0}")]
-    Undecodable(DeserializerError<UnexpectedEnd, Infallible>),
-    #[error("{0}")]
-    Inconsistent(&'static str),
+    File(#[from] FileError),
 }
 
 /// The slot table at a log entry.
@@ -114,7 +81,7 @@ impl From<StoredEntry> for Arc<Entry> {
     }
 }
 
-/// Size of a value in the file and in a message.
+/// Size of a value in a message.
 pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
     // Counting cannot fail.
     postcard::serialized_size(value).unwrap_or_default()
@@ -124,9 +91,6 @@ pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
 /// share the entries and the slot table.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct StoredState {
-    /// The format level of the file, which is in its head.
-    #[serde(skip)]
-    pub level: u16,
     pub node: NodeId,
     /// Incarnation of the last process.
     pub incarnation: u64,
@@ -182,6 +146,27 @@ impl StoredState {
         });
     }
 
+    /// The slot table after all entries, also those that are not committed.
+    pub fn latest_table(&self) -> SlotTable {
+        let snapshot = self.snapshot.as_ref();
+        let mut table = snapshot.map_or_default(|snapshot| SlotTable::clone(&snapshot.table));
+        let applied = snapshot.and_then(|snapshot| snapshot.meta.last_log_id);
+        for stored in self.entries_from(applied.map_or(0, |last| last.index.saturating_add(1))) {
+            if let EntryPayload::Normal(proposal) = &stored.entry.payload {
+                // A refused change leaves the table as it is.
+                let _ = table.apply(&proposal.0);
+            }
+        }
+        table
+    }
+
+    fn validated(self) -> Result<Self, InvalidFile> {
+        match self.validate() {
+            Ok(()) => Ok(self),
+            Err(reason) => Err(Unreadable::Unknown(reason.to_owned()).into()),
+        }
+    }
+
     fn validate(&self) -> Result<(), &'static str> {
         if [self.purged, self.committed]
             .into_iter()
@@ -235,60 +220,24 @@ pub(super) fn is_valid_entry(entry: &Entry) -> bool {
     }
 }
 
-/// Encodes the content of the file.
-pub(super) fn encode(state: &StoredState) -> Result<Vec<u8>, StateFileError> {
-    let mut bytes = Vec::with_capacity(4096);
-    bytes.extend_from_slice(&MAGIC);
-    bytes.extend_from_slice(&state.level.to_le_bytes());
-    postcard::to_extend(state, &mut bytes).map_err(StateFileError::Encoding)?;
-    let sum = checksum(&bytes);
-    bytes.extend_from_slice(&sum.to_le_bytes());
-    Ok(bytes)
-}
-
-/// Decodes the content of the file.
-fn decode(bytes: &[u8], known: FormatLevels) -> Result<StoredState, InvalidState> {
-    if bytes.len() < HEAD_BYTES + TAIL_BYTES || bytes[..MAGIC.len()] != MAGIC {
-        return Err(InvalidState::NotStateFile);
-    }
-    let (body, sum_bytes) = bytes.split_at(bytes.len() - TAIL_BYTES);
-    let level = u16::from_le_bytes([body[MAGIC.len()], body[MAGIC.len() + 1]]);
-    known.check(level).map_err(InvalidState::Level)?;
-    if checksum(body).to_le_bytes() != sum_bytes {
-        return Err(InvalidState::Checksum);
-    }
-    let state: StoredState =
-        postcard::from_bytes(&body[HEAD_BYTES..]).map_err(InvalidState::Undecodable)?;
-    state.validate().map_err(InvalidState::Inconsistent)?;
-    Ok(StoredState { level, ..state })
-}
-
 /// Checks whether a node would start with this state file. Never panics, whatever the bytes.
 ///
 /// # Errors
 /// The reason to refuse the file.
-pub fn check(bytes: &[u8]) -> Result<(), InvalidState> {
-    decode(bytes, FormatLevels::default()).map(|_| ())
+pub fn check(bytes: &[u8]) -> Result<(), InvalidFile> {
+    let state: StoredState = RAFT_STATE.decode_file(bytes)?;
+    state.validated().map(drop)
 }
 
-/// Like [`check`], for a state without magic, level and checksum.
+/// Reads the state file of a data directory, without its lock. Returns `None` if there is none.
 ///
 /// # Errors
-/// The reason to refuse the state.
-pub fn check_body(body: &[u8]) -> Result<(), InvalidState> {
-    let mut bytes = Vec::with_capacity(HEAD_BYTES + body.len() + TAIL_BYTES);
-    bytes.extend_from_slice(&MAGIC);
-    bytes.extend_from_slice(&FormatLevels::default().newest.to_le_bytes());
-    bytes.extend_from_slice(body);
-    let sum = checksum(&bytes);
-    bytes.extend_from_slice(&sum.to_le_bytes());
-    check(&bytes)
-}
-
-fn checksum(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xCBF2_9CE4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01B3)
-    })
+/// The file cannot be read, or is refused.
+pub fn read(dir: &Path) -> Result<Option<StoredState>, FileError> {
+    let state = RAFT_STATE.read(dir)?.map(StoredState::validated);
+    state
+        .transpose()
+        .map_err(|reason| FileError::Invalid(RAFT_STATE.path(dir), reason))
 }
 
 /// A locked data directory with its state file.
@@ -306,10 +255,7 @@ impl StateFile {
     /// # Errors
     /// Another process holds the lock, the directory cannot be used, or the file is invalid. The
     /// text names the path.
-    pub(crate) fn open(
-        dir: &Path,
-        known: FormatLevels,
-    ) -> Result<(Self, Option<StoredState>), StateFileError> {
+    pub(crate) fn open(dir: &Path) -> Result<(Self, Option<StoredState>), StateFileError> {
         let failed = |error: io::Error| StateFileError::Directory(dir.to_owned(), error);
         if !dir.is_dir() {
             file::create_directory(dir).map_err(failed)?;
@@ -328,7 +274,7 @@ impl StateFile {
             other => failed(other.into()),
         })?;
         let path = dir.join(STATE_FILE);
-        let state = read_state(&path, known)?;
+        let state = read(dir)?;
         Ok((
             Self {
                 path,
@@ -362,7 +308,7 @@ impl StateFile {
             Err(error) if is_full(&error) && fs::remove_file(&self.reserve_path).is_ok() => write(),
             result => result,
         };
-        result.map_err(|error| StateFileError::File(self.path.clone(), error))?;
+        result.map_err(|error| FileError::Io(self.path.clone(), error))?;
         // Without a reserve, only a full disk is worse.
         let _ = self.reserve(bytes.len() as u64 + RESERVE_BYTES);
         Ok(())
@@ -385,24 +331,5 @@ impl StateFile {
             )?;
         }
         Ok(())
-    }
-}
-
-/// Reads a state file. Returns `None` if there is none.
-fn read_state(path: &Path, known: FormatLevels) -> Result<Option<StoredState>, StateFileError> {
-    let failed = |error| StateFileError::File(path.to_owned(), error);
-    let invalid = |error| match error {
-        InvalidState::Level(level) => StateFileError::Level(path.to_owned(), level),
-        error => StateFileError::Invalid(path.to_owned(), error),
-    };
-    match fs::metadata(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(failed(error)),
-        Ok(metadata) if metadata.len() > RAFT_STATE_MAX_BYTES as u64 => {
-            Err(invalid(InvalidState::NotStateFile))
-        }
-        Ok(_) => decode(&fs::read(path).map_err(failed)?, known)
-            .map(Some)
-            .map_err(invalid),
     }
 }

@@ -23,15 +23,15 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{Instant, OptionalSend, RaftSnapshotBuilder};
 
 use crate::limits::RAFT_LOG_BATCH_BYTES;
-use larder_base::format::FormatLevels;
 use larder_base::lock::Mutex;
 use larder_cluster_rules::generation::Generation;
 use larder_cluster_rules::id::NodeId;
 use larder_cluster_rules::slot_table::SlotTable;
+use larder_stored::format::RAFT_STATE;
 
 use super::types::{Entry, LogId, RaftInstant, TypeConfig, Vote};
 use crate::latency::WriteTimes;
-use crate::state_file::{StateFile, StateFileError, StoredSnapshot, StoredState, encode};
+use crate::state_file::{StateFile, StateFileError, StoredSnapshot, StoredState};
 
 /// Pause before a failed write is repeated.
 const RETRY: Duration = Duration::from_millis(200);
@@ -89,18 +89,16 @@ impl RaftStorage {
     pub(super) fn open_directory(
         dir: &Path,
         writing: WriteMode,
-        known: FormatLevels,
         new_id: NodeId,
         incarnation_min: u64,
     ) -> Result<Self, StateFileError> {
-        let (file, stored) = StateFile::open(dir, known)?;
+        let (file, stored) = StateFile::open(dir)?;
         let mut state = stored.unwrap_or_else(|| StoredState {
-            level: known.oldest,
             node: new_id,
             ..StoredState::default()
         });
         state.incarnation = incarnation_min.max(state.incarnation + 1);
-        file.write(&encode(&state)?)?;
+        file.write(&RAFT_STATE.encode_file(&state))?;
         Ok(Self::new(state, Some((Arc::new(file), writing))))
     }
 
@@ -160,7 +158,6 @@ impl RaftStorage {
             let mut guard = self.shared.state.lock();
             let (state, count) = &mut *guard;
             let mut next = StoredState {
-                level: state.level,
                 node: state.node,
                 incarnation: state.incarnation,
                 generation,
@@ -176,15 +173,6 @@ impl RaftStorage {
         self.flush(count).await
     }
 
-    /// Writes the file at this format level from now on, unless it has a higher one.
-    pub(super) async fn raise_level(&self, level: u16) {
-        if self.read(|state| state.level < level)
-            && let Ok(count) = self.modify(self.generation(), |state| state.level = level)
-        {
-            self.flush(count).await;
-        }
-    }
-
     /// Waits until the file contains change `count`. Returns at once if there is no file.
     async fn flush(&self, count: u64) {
         let Some((file, writing)) = &self.shared.file else {
@@ -198,7 +186,7 @@ impl RaftStorage {
             let began = TypeConfig::now();
             let (state, holds) = self.shared.state.lock().clone();
             let file = Arc::clone(file);
-            let write = move || file.write(&encode(&state)?);
+            let write = move || file.write(&RAFT_STATE.encode_file(&state));
             let result = match writing {
                 WriteMode::Background => run_blocking(write).await,
                 WriteMode::Blocking(pause_ms) => {

@@ -58,7 +58,6 @@ impl fmt::Display for Proposal {
             TableChange::EndWait { .. } => "end wait",
             TableChange::Place(_) => "place",
             TableChange::SetSettings(_) => "set settings",
-            TableChange::RaiseLevel(_) => "raise level",
             TableChange::Diagnose(_) => "diagnose",
             TableChange::PlaceDatabase(_) => "place database",
             TableChange::MoveDatabase { .. } => "move database",

@@ -6,13 +6,15 @@ use crate::skip;
 use larder_store::snapshot::records::{ATTRIBUTES_FIELD, KeyMeta, put_attributes};
 use larder_store::string_attributes::Attributes;
 use larder_store::value::rdb::{MalformedValue, RdbReader, opcode};
+use larder_stored::format::{NewerVersion, RESTART_FILE};
 
 /// Length of the magic word and the version at the start of a file.
 pub const HEADER_BYTES: usize = 9;
 /// The header of a restart file. Redis and Valkey refuse it before they load any key.
 pub const RESTART_HEADER: &[u8; HEADER_BYTES] = b"LARDER001";
+const _: () = assert!((RESTART_HEADER[8] - b'0') as u16 == RESTART_FILE.version);
 /// First version with a checksum at the end of the file.
-const CHECKSUM_VERSION: u32 = 5;
+const CHECKSUM_VERSION: u16 = 5;
 
 /// The RDB format of a file. The reader accepts a newer RDB version until it meets an unknown
 /// opcode or type.
@@ -43,16 +45,17 @@ impl Format {
     /// Parses the first [`HEADER_BYTES`] of a file.
     ///
     /// # Errors
-    /// The bytes are not the header of an RDB file.
+    /// The bytes are not the header of an RDB file, or are that of a later restart file.
     pub fn parse(header: &[u8]) -> Result<Self, FormatError> {
-        if header == RESTART_HEADER {
+        let number = |digits| str::from_utf8(digits).ok()?.parse::<u16>().ok();
+        if let Some(version) = header.strip_prefix(b"LARDER").and_then(number) {
+            RESTART_FILE.check(version)?;
             return Ok(Self::OWN);
         }
+
         let redis = header.strip_prefix(b"REDIS");
         let valkey = header.strip_prefix(b"VALKEY");
-        let version = redis
-            .or(valkey)
-            .and_then(|digits| str::from_utf8(digits).ok()?.parse::<u32>().ok());
+        let version = redis.or(valkey).and_then(number);
         let version = version
             .filter(|version| *version > 0)
             .ok_or(FormatError::NotRdb)?;
@@ -110,6 +113,8 @@ pub enum Item<'a> {
 pub enum FormatError {
     #[error("it is not in RDB format")]
     NotRdb,
+    #[error(transparent)]
+    Newer(#[from] NewerVersion),
     /// The bytes end within an item.
     #[error("it ends too early")]
     Truncated,

@@ -22,7 +22,7 @@ use support::data::{
 };
 use support::embedded::EmbeddedServer;
 use support::files::directory;
-use support::program::named_as_redis;
+use support::program::{larder_path, named_as_redis};
 use support::server::{Server, reserve_port};
 use support::tool;
 
@@ -97,7 +97,6 @@ fn a_file_of_redis_is_loaded_at_the_start_and_by_import() {
     client.check("SAVE", "OK");
     client.line("DEL array");
     let expected = contents(&mut client, 1);
-    let loaded = start_loaded(&["--dir", &dir]);
     let imported = Server::start(&[]);
     let output = larder(imported.address(), &["import", &format!("{dir}/dump.rdb")]).stdout;
     assert!(
@@ -107,18 +106,22 @@ fn a_file_of_redis_is_loaded_at_the_start_and_by_import() {
         )),
         "{output}"
     );
-    for (server, log) in [(&loaded, loaded.output()), (&imported, output)] {
+    assert_eq!(
+        output.contains("skipped keys: 1 (type array)"),
+        has_arrays,
+        "{output}"
+    );
+
+    // A start loads a file whole or not at all.
+    client.check("SAVE", "OK");
+    let loaded = start_loaded(&["--dir", &dir]);
+    for server in [loaded, imported] {
         let mut client = server.connect();
         assert_equal(&contents(&mut client, 1), &expected);
         client.check("FCALL answer 0", "42");
         assert_eq!(
             client.line("HTTL hash:medium FIELDS 1 field:1").items()[0].integer() > 0,
             has_field_ttls
-        );
-        assert_eq!(
-            log.contains("skipped keys: 1 (type array)"),
-            has_arrays,
-            "{log}"
         );
     }
 }
@@ -197,7 +200,7 @@ fn no_key_of_a_file_that_ends_in_zeros_is_loaded() {
 }
 
 #[test]
-fn under_the_name_of_redis_an_intact_file_is_loaded_whole_or_ends_the_start() {
+fn under_each_name_an_intact_file_is_loaded_whole_or_ends_the_start() {
     let (folder, dir) = directory();
     let program = named_as_redis(folder.path());
     let path = folder.path().join("dump.rdb");
@@ -214,23 +217,24 @@ fn under_the_name_of_redis_an_intact_file_is_loaded_whole_or_ends_the_start() {
         let mut file = [b"REDIS0015\x00\x01a\x011", item, b"\xff"].concat();
         file.extend(crc64(&file).to_le_bytes());
         fs::write(&path, &file).expect("a file");
-        let ended = tool::run(
-            Command::new(&program)
-                .args(flags)
-                .args(["--port", &reserve_port().to_string()]),
-            b"",
-        );
-        let log = ended.all();
-        assert_eq!(ended.status.code(), Some(1), "{log}");
-        assert!(
-            log.contains(problem) && log.contains("move the file away"),
-            "{log}"
-        );
-        assert!(fs::read(&path).is_ok_and(|found| found == file));
-
-        start_loaded(&["--dir", &dir])
-            .connect()
-            .check("STRLEN a", "1");
+        for program in [&program, larder_path()] {
+            let ended = tool::run(
+                Command::new(program).args(flags).args([
+                    "--port",
+                    &reserve_port().to_string(),
+                    "--metrics-port",
+                    "0",
+                ]),
+                b"",
+            );
+            let log = ended.all();
+            assert_eq!(ended.status.code(), Some(1), "{log}");
+            assert!(
+                log.contains(problem) && log.contains("`larder import`"),
+                "{log}"
+            );
+            assert!(fs::read(&path).is_ok_and(|found| found == file));
+        }
 
         *file.last_mut().expect("a checksum") ^= 1;
         fs::write(&path, &file).expect("a file");
@@ -288,22 +292,31 @@ fn each_file_loads_or_is_refused_with_a_reason() {
     {
         let (_dir, dir) = directory();
         fs::copy(&path, format!("{dir}/dump.rdb")).expect("a copy");
-        let server = start_loaded(&["--dir", &dir]);
-        let log = server.output();
-        let keys = info(&mut server.connect(), "rdb_last_load_keys_loaded");
-        let problem = log
-            .lines()
-            .find_map(|line| Some(line.split_once("dump.rdb: ")?.1));
-        println!(
-            "{}: {keys} keys; {}",
-            path.display(),
-            problem.unwrap_or("no problem")
-        );
-        assert!(
-            !path.starts_with(&seeds)
-                || keys != "0"
-                    && problem.is_none_or(|problem| problem.starts_with("skipped keys: 1 (type")),
-            "{log}"
-        );
+        let target = Server::start(&[]);
+        let imported = larder(target.address(), &["import", &format!("{dir}/dump.rdb")]);
+        println!("{}: {}", path.display(), imported.all());
+        let is_seed = path.starts_with(&seeds);
+
+        match imported.status.code() {
+            Some(0) => {
+                let server = start_loaded(&["--dir", &dir]);
+                let keys = info(&mut server.connect(), "rdb_last_load_keys_loaded");
+                let log = server.output();
+                assert!(
+                    !is_seed || keys != "0" && !log.contains("dump.rdb: "),
+                    "{log}"
+                );
+            }
+            // The import has skipped keys.
+            Some(2) => {
+                let flags = ["--dir", &dir, "--port", "0", "--metrics-port", "0"];
+                let ended = tool::run(Command::new(larder_path()).args(flags), b"");
+                let log = ended.all();
+                assert_eq!(ended.status.code(), Some(1), "{log}");
+                assert!(!is_seed || log.contains("skipped keys: 1 (type"), "{log}");
+                assert!(!is_seed || target.connect().line("DBSIZE").integer() > 0);
+            }
+            _ => assert!(!is_seed && !imported.stderr.is_empty()),
+        }
     }
 }

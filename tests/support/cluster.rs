@@ -825,14 +825,24 @@ impl Cluster {
         let mut text = String::new();
         for (number, node) in self.nodes.iter().enumerate() {
             for start in 0..node.starts {
-                let bytes = fs::read(node.dir.join(format!("output-{start}"))).unwrap_or_default();
-                text.push_str(&format!(
-                    "--- node {number}, start {start}\n{}",
-                    String::from_utf8_lossy(&bytes)
-                ));
+                let output = node.output(start);
+                text.push_str(&format!("--- node {number}, start {start}\n{output}"));
             }
         }
         text
+    }
+
+    /// The output of a node's last process.
+    pub fn last_output(&self, number: usize) -> String {
+        let node = &self.nodes[number];
+        node.output(node.starts - 1)
+    }
+}
+
+impl Node {
+    fn output(&self, start: usize) -> String {
+        let bytes = fs::read(self.dir.join(format!("output-{start}"))).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).into_owned()
     }
 }
 

@@ -1,10 +1,9 @@
 //! Keeps the cluster's losses and numbers of keys in `dir`. After a restart of all nodes, no
 //! process knows any more how many keys a missing node has had.
 //!
-//! The file serves only reports. So a node goes on if it cannot read or write it.
+//! The file serves only reports. So a node goes on if it is damaged, or cannot be written.
 
-use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,47 +11,40 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
-use larder_base::file::{self, FILE_MODE};
 use larder_hub::Hub;
 use larder_hub::mailboxes::shutdown_signal::ShutdownMode;
+use larder_stored::file::{FileError, InvalidFile};
+use larder_stored::format::LOSSES;
 
-const FILE: &str = "cluster.losses";
-/// The file has this size at most, even with another estimate for each slot.
-const FILE_MAX_BYTES: usize = 2 << 20;
 /// Shortest time between two writes, except during a shutdown.
 const SAVE_PERIOD: Duration = Duration::from_secs(3);
 
-fn path(hub: &Hub) -> Option<PathBuf> {
-    let config = hub.config.load();
-    (!config.dir.is_empty()).then(|| PathBuf::from(&config.dir).join(FILE))
-}
-
 /// Takes over the record of an earlier process. Call it before the node starts.
-pub(crate) fn load(hub: &Hub) {
-    let Some(path) = path(hub) else { return };
-    match file::read(&path, FILE_MAX_BYTES).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
-        Ok(record) => hub.events.restore_losses(record),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => warn!(
-            "cannot read {}: {error}; earlier losses are not reported",
+///
+/// # Errors
+/// The file is not damaged, but cannot be read.
+pub(crate) fn load(hub: &Hub, dir: &Path) -> Result<(), FileError> {
+    match LOSSES.read(dir) {
+        Ok(Some(record)) => hub.events.restore_losses(record),
+        Ok(None) => {}
+        Err(FileError::Invalid(path, InvalidFile::Damaged)) => warn!(
+            "{} is damaged; earlier losses are not reported",
             path.display()
         ),
+        Err(error) => return Err(error),
     }
+    Ok(())
 }
 
 /// Saves the record whenever it changes, as long as the node runs.
-pub(crate) async fn save_changes(hub: Arc<Hub>) {
-    let Some(path) = path(&hub) else { return };
+pub(crate) async fn save_changes(hub: Arc<Hub>, dir: PathBuf) {
     let mut records = hub.events.subscribe_to_losses();
     while records.changed().await.is_ok() {
-        // Types without maps always have a JSON form.
-        let bytes = serde_json::to_vec(&*records.borrow_and_update()).unwrap_or_default();
-        let target = path.clone();
+        let record = records.borrow_and_update().clone();
+        let dir = dir.clone();
         // The writer of the state file warns of a disk that fails.
-        if let Ok(Err(error)) =
-            spawn_blocking(move || file::replace(&target, &bytes, FILE_MODE)).await
-        {
-            debug!("cannot save {}: {error}", path.display());
+        if let Ok(Err(error)) = spawn_blocking(move || LOSSES.write(&dir, &record)).await {
+            debug!("cannot save {error}");
         }
         let _ = timeout(
             SAVE_PERIOD,

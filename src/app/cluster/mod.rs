@@ -29,15 +29,17 @@ use larder_base::limits::{CLUSTER_NAME_MAX_BYTES, GOSSIP_VALUE_MAX_BYTES};
 use larder_base::lock;
 use larder_base::rng::Rng;
 use larder_cluster_node::control::advertised_address::is_usable_by_others;
+use larder_cluster_node::control::data_dir;
 use larder_cluster_node::gossip::metadata::is_safe_text;
 use larder_cluster_node::node::Node;
+use larder_cluster_node::protocol_check::check_protocol;
 use larder_cluster_node::start::{NodeConfig, start as start_node};
 use larder_cluster_node::tick;
 use larder_cluster_node::transport::net::TcpNet;
 use larder_cluster_node::transport::threads::NodeThreads;
 use larder_cluster_rules::saved_node::SavedNode;
 use larder_cluster_rules::slot_set::SlotSet;
-use larder_cluster_rules::slot_table::ClientAddress;
+use larder_cluster_rules::slot_table::{ClientAddress, SlotTable};
 use larder_config::Config;
 use larder_config::types::BindAddress;
 use larder_hub::Hub;
@@ -133,24 +135,44 @@ pub(super) fn new_runtime() -> anyhow::Result<Runtime> {
         .context("cannot start the cluster runtime")
 }
 
-/// Starts the cluster node if the configuration enables one. `clients` are the addresses that serve
-/// clients.
+/// Checks that a node can start, before the load of its snapshot and before any change in `dir`.
+/// Returns its settings. `clients` are the addresses that serve clients, and `saved` is the state
+/// in the snapshot.
+///
+/// # Errors
+/// One line for the operator.
+pub(crate) fn prepare(
+    hub: &Hub,
+    config: &Config,
+    clients: &[SocketAddr],
+    saved: Option<&SavedNode>,
+) -> anyhow::Result<NodeConfig> {
+    let settings = settings(config, clients)?;
+    let mut stored_table = SlotTable::default();
+    if let Some(dir) = &settings.dir {
+        stored_table = data_dir::check(dir, saved)?;
+        losses::load(hub, dir)?;
+    }
+
+    stored_table.check_spread(config.spread_database())?;
+    let protocol = config.protocol_version();
+    new_runtime()?.block_on(check_protocol(&settings, protocol, &stored_table, &TcpNet))?;
+    Ok(settings)
+}
+
+/// Starts the cluster node with the settings of [`prepare`].
 ///
 /// # Errors
 /// One line for the operator.
 pub(crate) fn start(
     hub: &Arc<Hub>,
     config: &Config,
-    clients: &[SocketAddr],
+    settings: NodeConfig,
     restored: Option<RestoredNode>,
 ) -> anyhow::Result<NodeThread> {
     let saved = restored.as_ref().map(|restored| restored.node.clone());
     let loaded = restored.map(|restored| LoadedSnapshot::new(hub, restored));
-    let settings = NodeConfig {
-        saved,
-        ..settings(config, clients)?
-    };
-    losses::load(hub);
+    let settings = NodeConfig { saved, ..settings };
 
     let (has_no_clients, clients_gone) = oneshot::channel();
     let (report_stop, stopped) = mpsc::sync_channel(1);
@@ -182,6 +204,7 @@ pub(crate) fn start(
 
         runtime.block_on(async {
             let listen = settings.listen.clone();
+            let dir = settings.dir.clone();
             let runtimes = replication.iter().map(|thread| thread.runtime.clone());
             let threads = NodeThreads::new(runtimes.collect()).with_raft(raft.runtime.clone());
             let net = Arc::new(TcpNet);
@@ -193,9 +216,11 @@ pub(crate) fn start(
 
             follow_maxmemory(&hub, &node);
             secret::follow_files(&node, listen);
-            tokio::spawn(users::save_changes(Arc::clone(&node)));
-            tokio::spawn(rules::save_changes(Arc::clone(&node)));
-            tokio::spawn(losses::save_changes(Arc::clone(&hub)));
+            if let Some(dir) = dir {
+                tokio::spawn(users::save_changes(Arc::clone(&node), dir.clone()));
+                tokio::spawn(rules::save_changes(Arc::clone(&node)));
+                tokio::spawn(losses::save_changes(Arc::clone(&hub), dir));
+            }
             drop(report.send(Ok(())));
             if let Some(loaded) = loaded {
                 tokio::spawn(loaded.release(Arc::clone(&node)));

@@ -50,7 +50,7 @@ const SKIPPED_EXIT_CODE: u8 = 2;
 
 /// The result of an import that has ended: its first line, the keys that it has left out, and
 /// `next`.
-fn output(first_line: &str, skipped: &SkippedKeys, next: &str) -> Output {
+pub(super) fn output(first_line: &str, skipped: &SkippedKeys, next: &str) -> Output {
     if skipped.total() == 0 {
         return Output::success(format!("{first_line}\n{next}"));
     }
@@ -122,6 +122,22 @@ pub(super) fn from_file(
     server: &ServerTarget,
     report: Report<'_>,
 ) -> anyhow::Result<Output> {
+    let ImportedFile { keys, skipped } = copy_file(path, server, report)?;
+    let summary = format!("imported {}", counted(keys, "key"));
+    Ok(output(&summary, &skipped, ""))
+}
+
+pub(super) struct ImportedFile {
+    pub keys: u64,
+    pub skipped: SkippedKeys,
+}
+
+/// Copies the keys and functions of a snapshot.
+pub(super) fn copy_file(
+    path: &Path,
+    server: &ServerTarget,
+    report: Report<'_>,
+) -> anyhow::Result<ImportedFile> {
     let name = if path == Path::new(STANDARD_STREAM) {
         "the standard input".to_owned()
     } else {
@@ -169,11 +185,8 @@ pub(super) fn from_file(
     }
 
     copier.check_evictions()?;
-    Ok(output(
-        &format!("imported {}", counted(keys, "key")),
-        copier.skipped(),
-        "",
-    ))
+    let skipped = copier.skipped().clone();
+    Ok(ImportedFile { keys, skipped })
 }
 
 /// The copier of a source whose stream has ended; `None` if it was cancelled.

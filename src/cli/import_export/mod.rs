@@ -2,12 +2,14 @@
 //! error.
 //!
 //! - `import`: `larder import`, from a running Redis or from a file
+//! - `directories`: `larder import` from the data directories of stopped servers
 //! - `estimate`: `larder estimate`, the memory that an import would take
 //! - `origin`: the file or the servers that the arguments of both name
 //! - `source`: a primary that an import follows
 //! - `verify`: compares the keys at the end of an import
 //! - `export`: `larder export`, one file of a whole cluster
 
+mod directories;
 pub(crate) mod estimate;
 pub(crate) mod export;
 mod import;
@@ -15,11 +17,14 @@ mod origin;
 mod source;
 mod verify;
 
+use std::path::Path;
+
 use anyhow::Context;
 use clap::{Args, value_parser};
 
 use crate::args::ServerFlags;
 use crate::output::Output;
+use directories::Directories;
 use import::LiveImport;
 use larder_config::Config;
 use larder_redis_client::endpoint::ServerTarget;
@@ -36,15 +41,22 @@ pub(crate) type Report<'a> = &'a (dyn Fn(&str) + Sync);
 
 /// An import whose sources are valid.
 pub(crate) struct Import {
-    origin: Origin,
+    input: Input,
     args: ImportArgs,
+}
+
+enum Input {
+    Directories(Directories),
+    /// One of the sources that an estimate takes, too.
+    Keys(Origin),
 }
 
 /// The arguments of `larder import`. The comments on fields are the help texts.
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// An RDB file, - for the standard input, or redis://user:password@host:port of a server or of
-    /// nodes of a cluster; rediss:// for TLS. A final /N copies only database N, into database 0
+    /// An RDB file, - for the standard input, the data directories of stopped servers, or
+    /// redis://user:password@host:port of a server or of nodes of a cluster; rediss:// for TLS. A
+    /// final /N copies only database N, into database 0
     #[arg(value_name = "SOURCE", required = true)]
     sources: Vec<String>,
     /// Certificate of the CA of a rediss:// source; "" for those of the system
@@ -73,9 +85,14 @@ impl Import {
     /// # Errors
     /// A source is invalid.
     pub(crate) fn new(args: ImportArgs, config: &Config) -> anyhow::Result<Self> {
-        let origin =
-            Origin::parse(&args.sources, args.source_cacert.as_ref(), config).context("import")?;
-        Ok(Self { origin, args })
+        let sources = &args.sources;
+        let input = if sources.iter().all(|source| Path::new(source).is_dir()) {
+            Directories::open(sources, &config.dbfilename.0).map(Input::Directories)
+        } else {
+            Origin::parse(sources, args.source_cacert.as_ref(), config).map(Input::Keys)
+        };
+        let input = input.context("import")?;
+        Ok(Self { input, args })
     }
 
     /// Imports into a server, or into the cluster of this node. An import that has skipped keys has
@@ -85,9 +102,10 @@ impl Import {
     /// One line for the user.
     pub(crate) fn run(&self, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<Output> {
         let server = &with_step_timeout(server);
-        match &self.origin {
-            Origin::File(path) => import::from_file(path, server, report),
-            Origin::Servers { seeds, only_db } => {
+        match &self.input {
+            Input::Directories(directories) => directories.import(server, report),
+            Input::Keys(Origin::File(path)) => import::from_file(path, server, report),
+            Input::Keys(Origin::Servers { seeds, only_db }) => {
                 let import = LiveImport {
                     args: &self.args,
                     only_db: *only_db,

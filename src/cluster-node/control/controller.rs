@@ -1,5 +1,5 @@
-//! Control loop of the Raft leader: records absent members, places the slots, raises the format
-//! level, replaces voters and sends each new slot table to all members.
+//! Control loop of the Raft leader: records absent members, places the slots, replaces voters and
+//! sends each new slot table to all members.
 //!
 //! Every decision is proposed through Raft, so a former leader does no harm. A failed step is
 //! repeated in the next round. Rounds run at least every `TICK`, when a lease expires, and after
@@ -211,13 +211,6 @@ fn next_change(node: &Node, absences: &Absences) -> Option<TableChange> {
             now: node.clock().unix_time(),
             ..rebalance::place(&table)
         }));
-    }
-    if table.common_level() > table.level {
-        tracing::info!(
-            "all nodes read format level {}; the cluster writes it from now on",
-            table.common_level()
-        );
-        return Some(TableChange::RaiseLevel(table.common_level()));
     }
     absences.ended_wait(&table, configured_grace(node), node.run_time())
 }

@@ -2,6 +2,7 @@
 //! place in the cluster.
 //!
 //! - `bootstrap`: creates or finds the cluster
+//! - `data_dir`: the node's files, and their check before a start
 //! - `controller`: control loop of the Raft leader
 //! - `recovery`: `CLUSTER RECOVER`, and the fencing of the old generation
 //! - `registration`: registers this node in the slot table, and follows the addresses and tables of
@@ -21,6 +22,7 @@ pub mod advertised_address;
 pub(crate) mod bootstrap;
 pub(super) mod cleanup;
 pub(crate) mod controller;
+pub mod data_dir;
 pub(super) mod databases;
 pub(super) mod departure;
 pub(super) mod duplicate_nodes;

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use larder_base::format::FormatLevels;
 use larder_base::limits::GOSSIP_VALUE_MAX_BYTES;
 use larder_base::slot::SpreadDatabase;
 use larder_cluster_rules::health::{Bottleneck, TimeoutAdvice};
@@ -40,7 +39,6 @@ pub struct NodeMetadata {
     pub has_dir: bool,
     /// Its `cluster-spread-database`.
     pub spread: SpreadDatabase,
-    pub levels: FormatLevels,
     pub table_generation: u64,
     pub table_version: TableVersion,
     /// Not bootstrapped while the node belongs to no cluster.
@@ -107,7 +105,6 @@ impl NodeMetadata {
             text("name", self.name.clone()),
             flag("dir", self.has_dir),
             text("spread", self.spread.number().to_string()),
-            text("levels", self.levels.to_string()),
             text(
                 "table",
                 join(&[self.table_generation, self.table_version.0]),
@@ -212,7 +209,6 @@ impl NodeMetadata {
             "name" => self.name = value.to_owned(),
             "dir" => self.has_dir = !value.is_empty(),
             "spread" => self.spread = SpreadDatabase::new(value.parse().ok()?)?,
-            "levels" => self.levels = value.parse().ok()?,
             "table" => [self.table_generation, self.table_version.0] = split(value)?,
             "cluster" if value.is_empty() => self.cluster = ClusterId(0),
             "cluster" => self.cluster = ClusterId(u128::from_str_radix(value, 16).ok()?),
@@ -292,7 +288,7 @@ impl PeerMetadata {
 
 #[cfg(test)]
 mod tests {
-    use super::{Bottleneck, FormatLevels, MetadataError, NodeMetadata, TimeoutAdvice, decode};
+    use super::{Bottleneck, MetadataError, NodeMetadata, TimeoutAdvice, decode};
     use larder_base::rng::Rng;
     use larder_base::slot::SpreadDatabase;
     use larder_cluster_rules::id::{ClusterId, NodeId};
@@ -325,7 +321,6 @@ mod tests {
             name: "cache-2:6379".to_owned(),
             has_dir: true,
             spread: SpreadDatabase::new(15).expect("a database"),
-            levels: FormatLevels::of_release(7),
             table_generation: 2,
             table_version: TableVersion(77),
             cluster: ClusterId(5),

@@ -145,7 +145,7 @@ async fn follow_name(
 /// The addresses of `host:port`. A lookup takes as long as the system's resolver allows, and cannot
 /// be interrupted. So it has a thread of its own: a runtime would wait for its blocking threads
 /// when the node stops.
-async fn look_up(name: String) -> io::Result<BTreeSet<SocketAddr>> {
+pub(crate) async fn look_up(name: String) -> io::Result<BTreeSet<SocketAddr>> {
     let (report, found) = oneshot::channel();
     thread::Builder::new().spawn(move || drop(report.send(name.to_socket_addrs())))?;
     Ok(found.await.map_err(io::Error::other)??.collect())

@@ -121,7 +121,6 @@ impl DedupFilter {
 mod tests {
     use super::{DedupFilter, DemandNotice, EventReceivers};
     use crate::transport::frame::{LinkClass, PeerHello};
-    use larder_base::format::FormatLevels;
     use larder_cluster_rules::id::ClusterId;
     use larder_cluster_rules::slot_table::examples::{member, table_of};
 
@@ -169,7 +168,6 @@ mod tests {
     fn only_new_batches_of_members_are_accepted() {
         let table = table_of(2);
         let hello = |number: u8, incarnation: u64, cluster: ClusterId| PeerHello {
-            levels: FormatLevels::default(),
             class: LinkClass::Publish,
             node_id: member(number).id,
             incarnation,

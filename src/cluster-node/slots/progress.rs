@@ -15,7 +15,6 @@ use crate::rpc::message::{self, RpcRequest};
 use crate::start::NodeConfig;
 use crate::transport::frame::LinkClass;
 use crate::transport::net::TcpNet;
-use crate::transport::noise::Secrets;
 use crate::transport::pool::{ConnectionPool, Destination, Identity};
 use crate::transport::threads::NodeThreads;
 use larder_cluster_rules::absences::SnapshotProgress;
@@ -41,19 +40,15 @@ pub async fn report(
         cluster_name: config.cluster_name.clone(),
         node_id: saved.id,
         incarnation: saved.incarnation,
-        levels: hub.config.load().format_levels(),
+        protocol: hub.config.load().protocol_version(),
         cluster: saved.table.cluster,
         peer_addr: own.peer_address,
     });
-    let secrets = Secrets {
-        own: &config.cluster_secret,
-        accepted: config.accepted_secret.as_deref(),
-    };
     let threads = NodeThreads::new(Vec::new());
     let pool = ConnectionPool::new(
         Arc::new(TcpNet),
         identity,
-        secrets,
+        config.secrets(),
         hub.clock.clone(),
         threads,
     );

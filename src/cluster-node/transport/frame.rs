@@ -17,13 +17,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::{PEER_BULK_MAX_BYTES, PEER_HELLO_MAX_BYTES, PEER_REPLICATION_MAX_BYTES};
 use crate::transport::peer_error::PeerError;
-use larder_base::format::FormatLevels;
 use larder_base::limits::{PEER_CONTROL_MAX_BYTES, PEER_PUBLISH_MAX_BYTES};
 use larder_cluster_rules::id::{ClusterId, NodeId, NodeProcess};
 
-/// Version of the greeting and the handshake. All later messages have
-/// [format levels](larder_base::format).
-const HANDSHAKE_VERSION: u16 = 8;
 /// Length of the greeting before encryption.
 pub const GREETING_BYTES: usize = 16;
 /// Length of a message header: kind, id and body length.
@@ -87,7 +83,6 @@ pub(crate) const IDENTIFY_PORT: u16 = 0;
 /// Identity of a node, sent after the Noise handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerHello {
-    pub levels: FormatLevels,
     /// Both ends send the same class.
     pub class: LinkClass,
     pub node_id: NodeId,
@@ -118,29 +113,26 @@ impl PeerHello {
         postcard::to_vec(self).unwrap_or_default()
     }
 
-    /// Decodes a message body. Bytes after the known fields belong to later format levels.
+    /// Decodes a message body.
     pub fn decode(body: &[u8]) -> Result<Self, PeerError> {
         if body.len() > PEER_HELLO_MAX_BYTES {
             return Err(PeerError::Oversized);
         }
-        let (hello, _) =
-            postcard::take_from_bytes::<Self>(body).map_err(|_| PeerError::Malformed)?;
-        Ok(hello)
+        postcard::from_bytes(body).map_err(|_| PeerError::Malformed)
     }
 }
 
-/// Builds the greeting: the protocol's name, the version of the handshake and a short hash of the
-/// cluster name.
+/// Builds the greeting: the protocol's name and version, and a short hash of the cluster name.
 ///
 /// With it a peer can tell a wrong name from a wrong secret. It is sent unencrypted, and the
 /// handshake authenticates it.
-pub fn greeting(cluster_name: &str) -> [u8; GREETING_BYTES] {
+pub fn greeting(cluster_name: &str, protocol: u16) -> [u8; GREETING_BYTES] {
     let hash = Blake2s256::new_with_prefix(b"larder cluster-name\0")
         .chain_update(cluster_name)
         .finalize();
     let mut greeting = [0; GREETING_BYTES];
     greeting[..6].copy_from_slice(MAGIC);
-    greeting[6..8].copy_from_slice(&HANDSHAKE_VERSION.to_be_bytes());
+    greeting[6..8].copy_from_slice(&protocol.to_be_bytes());
     greeting[8..].copy_from_slice(&hash[..8]);
     greeting
 }
@@ -152,10 +144,10 @@ pub fn check_greeting(
 ) -> Result<(), PeerError> {
     if theirs[..6] != ours[..6] {
         Err(PeerError::UnknownProtocol)
-    } else if theirs[6..8] != ours[6..8] {
-        Err(PeerError::WrongVersion)
-    } else if theirs != ours {
+    } else if theirs[8..] != ours[8..] {
         Err(PeerError::WrongClusterName)
+    } else if theirs != ours {
+        Err(PeerError::WrongVersion)
     } else {
         Ok(())
     }
@@ -293,7 +285,7 @@ impl Reassembler {
 
 #[cfg(test)]
 mod tests {
-    use super::{FormatLevels, LinkClass, PeerHello};
+    use super::{LinkClass, PeerHello};
     use crate::limits::PEER_HELLO_MAX_BYTES;
     use larder_base::limits::CLUSTER_NAME_MAX_BYTES;
     use larder_cluster_rules::id::{ClusterId, NodeId};
@@ -302,7 +294,6 @@ mod tests {
     fn the_longest_hello_fits() {
         let addr = ([u16::MAX; 8], u16::MAX).into();
         let hello = PeerHello {
-            levels: FormatLevels::of_release(u16::MAX),
             class: LinkClass::Publish,
             node_id: NodeId([u8::MAX; 20]),
             incarnation: u64::MAX,

@@ -93,7 +93,7 @@ pub struct Secrets<'a> {
 impl ClusterSecret {
     /// Derives the keys of the cluster `cluster_name` from its secret and, during a change, a
     /// second one.
-    pub fn new(secrets: Secrets<'_>, cluster_name: &str) -> Self {
+    pub fn new(secrets: Secrets<'_>, cluster_name: &str, protocol: u16) -> Self {
         let psk = |secret: &[u8]| {
             let name = Blake2s256::new_with_prefix(b"larder cluster-secret\0")
                 .chain_update((cluster_name.len() as u64).to_be_bytes())
@@ -106,7 +106,7 @@ impl ClusterSecret {
                 .chain(secrets.accepted)
                 .map(psk)
                 .collect(),
-            greeting: greeting(cluster_name),
+            greeting: greeting(cluster_name, protocol),
         }
     }
 

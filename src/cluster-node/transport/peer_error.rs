@@ -21,8 +21,10 @@ pub enum PeerError {
         "not the protocol between nodes; cluster-seeds needs a node's cluster-port (by default port + 10000), and a client needs its port"
     )]
     UnknownProtocol,
-    /// The major versions of the protocol differ.
-    #[error("no format level in common; upgrade by one release at a time")]
+    /// The cluster's name is the same, but the versions of the protocol differ.
+    #[error(
+        "different version of the protocol between nodes; stop all nodes, and start the new version of Larder on each"
+    )]
     WrongVersion,
     #[error("different cluster-name")]
     WrongClusterName,

@@ -94,7 +94,7 @@ impl ConnectionPool {
         clock: Clock,
         threads: NodeThreads,
     ) -> Self {
-        let secret = ClusterSecret::new(secrets, &identity.borrow().cluster_name);
+        let secret = identity.borrow().secret(secrets);
         let inner = Arc::new(PoolState {
             net,
             identity,
@@ -122,7 +122,7 @@ impl ConnectionPool {
     /// Replaces the secrets. Connections that they no longer allow end, and this node opens its own
     /// ones again.
     pub fn set_secrets(&self, secrets: Secrets<'_>) {
-        let secret = ClusterSecret::new(secrets, &self.inner.identity.borrow().cluster_name);
+        let secret = self.inner.identity.borrow().secret(secrets);
         self.inner.secret.send_replace(secret);
     }
 

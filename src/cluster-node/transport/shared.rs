@@ -13,13 +13,12 @@ use tokio::time::sleep;
 use super::connections::ConnectionRegistry;
 use super::frame::{LinkClass, MessageKind, PeerHello};
 use super::net::{BoxFuture, Net};
-use super::noise::{ClusterSecret, DisconnectReason, Traffic};
+use super::noise::{ClusterSecret, DisconnectReason, Secrets, Traffic};
 use super::peer_error::{PeerError, PeerErrorCounters};
 use super::stream_link::StreamLink;
 use super::threads::NodeThreads;
 use crate::tick;
 use larder_base::clock::{Clock, millis};
-use larder_base::format::FormatLevels;
 use larder_base::lock::Mutex;
 use larder_cluster_rules::id::{ClusterId, NodeId, NodeProcess};
 use larder_hub::cluster::links::Link;
@@ -34,16 +33,18 @@ pub struct Identity {
     /// Not bootstrapped while the node belongs to no cluster.
     pub cluster: ClusterId,
     pub peer_addr: SocketAddr,
-    /// The format levels at which this node can talk: those that it reads, from the level of its
-    /// cluster on.
-    pub levels: FormatLevels,
+    /// The version of the protocol between nodes.
+    pub protocol: u16,
 }
 
 impl Identity {
+    pub(crate) fn secret(&self, secrets: Secrets<'_>) -> ClusterSecret {
+        ClusterSecret::new(secrets, &self.cluster_name, self.protocol)
+    }
+
     /// The hello for a connection of `class` to the address `dialled`.
     pub(crate) fn hello(&self, class: LinkClass, dialed_addr: SocketAddr) -> PeerHello {
         PeerHello {
-            levels: self.levels,
             class,
             node_id: self.node_id,
             incarnation: self.incarnation,
@@ -68,8 +69,6 @@ impl Identity {
             && theirs.cluster != self.cluster
         {
             Err(PeerError::WrongClusterId)
-        } else if !theirs.levels.overlaps(self.levels) {
-            Err(PeerError::WrongVersion)
         } else {
             Ok(())
         }

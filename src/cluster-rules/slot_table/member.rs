@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::TableVersion;
 use crate::id::{NodeId, NodeProcess};
 use larder_base::clock::UnixTime;
-use larder_base::format::FormatLevels;
 
 /// Network from which a client sees the cluster. It decides which addresses the client is given.
 ///
@@ -156,8 +155,6 @@ pub struct Member {
     pub lease_ms: u32,
     /// Whether it has a directory, and so can return after the end of its process.
     pub has_dir: bool,
-    /// The levels that its program reads.
-    pub levels: FormatLevels,
     /// Table version at which this process joined, or returned from an absence. The table sets it.
     pub joined_at: TableVersion,
     /// `None` while the member is present. The table sets it.
@@ -180,7 +177,6 @@ impl Member {
             state: MembershipState::Active,
             lease_ms: 0,
             has_dir: false,
-            levels: FormatLevels::default(),
             joined_at: TableVersion::NONE,
             absence: None,
             sickness: None,

@@ -144,7 +144,6 @@ impl SlotTable {
         self.members = members.iter().map(|member| self.joining(member)).collect();
         self.members.cold_sort_by_key(|member| member.id);
         self.members.dedup_by_key(|member| member.id);
-        self.level = self.common_level();
         self.set_slots(&self.slots());
         self.note_changed_members();
         Ok(())
@@ -168,10 +167,6 @@ impl SlotTable {
         member: &Member,
         predecessor: Option<u64>,
     ) -> Result<(), ChangeError> {
-        if !member.levels.contains(self.level) {
-            return Err(ChangeError::FormatLevel(self.level));
-        }
-
         match self
             .members
             .binary_search_by_key(&member.id, |member| member.id)

@@ -42,6 +42,7 @@ use super::id::{ClusterId, NodeId, NodeProcess};
 use crate::slot_placement::{Candidate, NO_OWNER};
 use crate::slot_set::SlotSet;
 use in_sync::ReplicaChange;
+use larder_base::hash::fnv1a;
 use larder_base::limits::REPLICAS_MAX;
 use larder_base::slot::SLOT_COUNT;
 use larder_base::slot::SpreadDatabase;
@@ -179,8 +180,6 @@ pub enum TableChange {
     },
     /// Changes users, function libraries or parameters.
     SetSettings(SettingChanges),
-    /// Raises the format level to one that all members read.
-    RaiseLevel(u16),
     /// Gives an unused database its first owner and replicas.
     PlaceDatabase(NewDatabase),
     /// Sets the target of a database that has been used, by the number of its slot.
@@ -218,10 +217,6 @@ pub enum ChangeError {
     Outdated,
     #[error("users, function libraries and parameters would exceed {} KB", settings::SETTINGS_MAX_BYTES / 1024)]
     SettingsTooLarge,
-    #[error(
-        "the cluster has format level {0}, which the node does not read; run the release of the other nodes"
-    )]
-    FormatLevel(u16),
     #[error("the node takes no database, because it is down, is about to stop or has no weight")]
     NoTarget,
 }
@@ -232,8 +227,6 @@ pub type ChangeResult = Result<TableVersion, ChangeError>;
 /// Members, and the owners and replicas of slots. The module documentation has the invariants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotTable {
-    /// The [format level](larder_base::format) that the nodes write. It only rises.
-    pub level: u16,
     /// Changes at each recovery and outranks the version. See [`generation`](super::generation).
     pub generation: Generation,
     /// Number of changes, plus the jumps at recoveries.
@@ -327,7 +320,6 @@ impl SlotTable {
             } => self.hand_over(process(id, incarnation), *to, slots, *known)?,
             TableChange::SetSettings(changes) => self.set_settings(changes)?,
             TableChange::Diagnose(diagnosis) => self.set_diagnosis(diagnosis)?,
-            TableChange::RaiseLevel(level) => self.raise_level(*level)?,
             TableChange::PlaceDatabase(new) => self.place_database(new)?,
             TableChange::MoveDatabase { slot, to } => self.move_database(*slot, *to)?,
             TableChange::Recover { generation, table } => return self.recover(*generation, table),
@@ -480,23 +472,6 @@ impl SlotTable {
         fnv1a(&postcard::to_vec(self).unwrap_or_default())
     }
 
-    /// The highest format level that all members read, also the absent ones.
-    pub fn common_level(&self) -> u16 {
-        self.members
-            .iter()
-            .map(|member| member.levels.newest)
-            .min()
-            .unwrap_or(self.level)
-    }
-
-    fn raise_level(&mut self, level: u16) -> Result<(), ChangeError> {
-        if level <= self.level || level > self.common_level() {
-            return Err(ChangeError::Outdated);
-        }
-        self.level = level;
-        Ok(())
-    }
-
     fn recover(&mut self, generation: Generation, table: &SlotTable) -> ChangeResult {
         if generation <= self.generation
             || table.cluster != self.cluster && self.cluster.is_bootstrapped()
@@ -534,12 +509,6 @@ impl SlotTable {
         };
         self.members.iter().map(candidate).collect()
     }
-}
-
-fn fnv1a(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xCBF2_9CE4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01B3)
-    })
 }
 
 #[cfg(test)]

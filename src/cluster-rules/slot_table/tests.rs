@@ -6,8 +6,8 @@ use proptest::prelude::{Just, Strategy, any, prop_oneof};
 use proptest::proptest as property;
 
 use super::examples::{
-    absent, commit, emptied_since, end_of_wait, fail, lose, member, migrate, new_cluster,
-    new_state, range, replicated, resumed, settle, step, table_of,
+    absent, commit, emptied_since, end_of_wait, lose, member, migrate, new_state, range,
+    replicated, resumed, settle, step, table_of,
 };
 use super::{
     Assignment, ChangeError, ClientAddress, ClientNetwork, ClusterId, FullVersion, Member,
@@ -18,7 +18,6 @@ use crate::rebalance;
 use crate::slot_set::SlotSet;
 use crate::slot_table::in_sync::ReplicaChange;
 use larder_base::clock::UnixTime;
-use larder_base::format::FormatLevels;
 use larder_base::slot::SLOT_COUNT;
 
 #[test]
@@ -283,42 +282,6 @@ fn a_draining_member_loses_all_slots_before_it_leaves() {
         assert!(emptied_since(&table, version).is_empty());
         assert_eq!(table.apply(&leave), Err(ChangeError::Stale));
     }
-}
-
-#[test]
-fn the_format_level_rises_when_all_members_read_it() {
-    let of_release = |number, level| {
-        TableChange::Join(Member {
-            incarnation: 2,
-            levels: FormatLevels::of_release(level),
-            ..member(number)
-        })
-    };
-    let mut table = new_cluster(2, 0);
-    let first = table.level;
-    let raise = TableChange::RaiseLevel(first + 1);
-    assert_eq!(
-        table.apply(&of_release(0, first + 2)),
-        Err(ChangeError::FormatLevel(first))
-    );
-    commit(&mut table, &of_release(0, first + 1));
-    fail(&mut table, &[1]);
-    assert_eq!(
-        table.apply(&raise),
-        Err(ChangeError::Outdated),
-        "the absent member may return as it was"
-    );
-    commit(&mut table, &of_release(1, first + 1));
-    commit(&mut table, &raise);
-    assert_eq!(table.level, first + 1);
-    assert_eq!(
-        table.apply(&TableChange::RaiseLevel(first)),
-        Err(ChangeError::Outdated)
-    );
-    assert_eq!(
-        table.apply(&of_release(2, first)),
-        Err(ChangeError::FormatLevel(first + 1))
-    );
 }
 
 #[test]

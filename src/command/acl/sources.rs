@@ -50,6 +50,25 @@ impl AgreedUsers {
             version: table.settings_of(USERS).version,
         }
     }
+
+    /// The commands that give another cluster these users. That for the user `default` is the last,
+    /// because it may take the permission for the others.
+    pub fn commands(&self) -> impl Iterator<Item = Vec<&str>> {
+        let others = self.rules.iter().filter(|(name, _)| *name != DEFAULT_USER);
+        let users = others.chain(self.rules.get_key_value(DEFAULT_USER));
+        users.map(|(name, rules)| {
+            let (mut words, rules) = match rules.strip_prefix(LOCAL_PASSWORDS) {
+                _ if rules.is_empty() => return vec!["ACL", "DELUSER", name],
+                Some(rules) => (
+                    vec!["ACL", "SETUSER", name, "resetkeys", "clearselectors"],
+                    rules,
+                ),
+                None => (vec!["ACL", "SETUSER", name, "reset"], rules.as_str()),
+            };
+            words.extend(rules.split_whitespace());
+            words
+        })
+    }
 }
 
 /// The rules for the slot table of a user `default` that keeps the passwords of each node.

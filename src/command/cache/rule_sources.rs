@@ -20,15 +20,14 @@ use larder_config::Config;
 use larder_hub::Hub;
 use larder_hub::cache::rules::CommandRules;
 use larder_resp::error::Error;
+use larder_stored::format::PREFIX_RULES;
 
-/// The file has one rule on each line.
-const RULES_FILE: &str = "prefix.rules";
 /// The longest line has 600 bytes.
 const FILE_MAX_BYTES: usize = 1024 * definition::RULES_MAX;
 
 /// The path of the file with the rules; `None` without `dir`.
 pub fn path(config: &Config) -> Option<PathBuf> {
-    (!config.dir.is_empty()).then(|| Path::new(&config.dir).join(RULES_FILE))
+    (!config.dir.is_empty()).then(|| Path::new(&config.dir).join(PREFIX_RULES.name))
 }
 
 /// Installs the rules that an earlier process has left in `dir`.
@@ -39,22 +38,29 @@ pub fn load(hub: &Hub) -> anyhow::Result<()> {
     let Some(path) = path(&hub.config.load()) else {
         return Ok(());
     };
-    let rules = read(&path).with_context(|| {
-        format!(
-            "cannot load {}; correct it, or remove it and repeat PREFIX SET",
-            path.display()
-        )
-    })?;
-    replace(hub, rules, None);
+    replace(hub, read(&path)?, None);
     Ok(())
 }
 
-fn read(path: &Path) -> anyhow::Result<RuleDefinitions> {
-    match file::read(path, FILE_MAX_BYTES) {
+/// Reads a file with rules. A missing one has none.
+///
+/// # Errors
+/// The file cannot be read, has a later version, or has an invalid rule.
+pub fn read(path: &Path) -> anyhow::Result<RuleDefinitions> {
+    let unreadable = || format!("cannot load {}", path.display());
+    let bytes = match file::read(path, FILE_MAX_BYTES) {
         // A later step of the start reports a `dir` that is no directory.
-        Err(error) if file::is_missing(&error) => Ok(RuleDefinitions::new()),
-        bytes => Ok(definition::parse_lines(&String::from_utf8(bytes?)?)?),
+        Err(error) if file::is_missing(&error) => return Ok(RuleDefinitions::new()),
+        read => read.with_context(unreadable)?,
+    };
+    let text = String::from_utf8(bytes).with_context(unreadable)?;
+
+    // No rule has a number after its prefix.
+    let first_line = text.lines().next().unwrap_or_default();
+    if let Some(Ok(version)) = first_line.strip_prefix("#version ").map(str::parse) {
+        PREFIX_RULES.check(version).with_context(unreadable)?;
     }
+    definition::parse_lines(&text).with_context(|| unreadable() + "; correct it")
 }
 
 /// Replaces the file with the rules.

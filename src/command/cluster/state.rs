@@ -123,7 +123,6 @@ fn write_larder_fields(
 
     lines.field("cluster_table_version", table.version);
     lines.field("cluster_generation", table.recoveries());
-    lines.field("cluster_format_level", table.level);
     lines.field(
         "cluster_table_digest",
         format_args!("{:016x}", digest(view)),

@@ -385,7 +385,7 @@ fn effect_of_value(name: &str, text: &str) -> Option<Effect> {
 
     match name {
         "gateway-default-database" => Some(Effect::Refused(
-            "it gave one database two numbers. To make database 0 behave like one Redis, form the cluster with cluster-spread-database 15",
+            "without it, all stays as with the value 0. For another value, see cluster-spread-database in the changelog",
         )),
         "commandlog-execution-slower-than" => same("slowlog-log-slower-than", text),
         "commandlog-slow-execution-max-len" => same("slowlog-max-len", text),

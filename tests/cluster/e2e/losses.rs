@@ -2,13 +2,13 @@
 //! metrics.
 
 use larder::base::slot::SpreadDatabase;
-use std::fs;
 use std::net::SocketAddr;
 
 use larder::cluster_rules::slot_set::SlotSet;
 use larder::hub::events::EventKind;
 use larder::hub::events::key_estimates::KeyEstimates;
 use larder::hub::events::losses::LossRecord;
+use larder::stored::format::LOSSES;
 
 use crate::e2e::health::{PORTS, gateway, larder};
 use support::client::Client;
@@ -19,6 +19,11 @@ use support::overview::{overview_when, page_overview};
 const UNREPLICATED: &[&str] = &["--dir", "{dir}", "--cluster-replicas", "0"];
 const KEYS: u64 = 3000;
 const DATABASE_KEYS: u64 = 50;
+
+fn saved_record(cluster: &Cluster, number: usize) -> LossRecord {
+    let record = LOSSES.read(cluster.dir(number));
+    record.expect("a readable file").unwrap_or_default()
+}
 
 /// Starts a cluster with keys in database 0, and in database 1 on the last node. Waits until all
 /// nodes know their numbers.
@@ -36,8 +41,7 @@ fn start_filled(nodes: usize, flags: &[&str]) -> Cluster {
         client.check(&format!("SET job:{number} v"), "OK");
     }
     let has_saved_counts = |number: usize| {
-        let bytes = fs::read(cluster.dir(number).join("cluster.losses")).unwrap_or_default();
-        let record: LossRecord = serde_json::from_slice(&bytes).unwrap_or_default();
+        let record = saved_record(&cluster, number);
         let keys = KeyEstimates::from_runs(&record.keys);
         // A node does not announce the last percent.
         keys.sum(SlotSet::hash_slots().iter()) >= KEYS * 985 / 1000
@@ -117,8 +121,8 @@ fn a_loss_at_the_start_is_counted_and_stays_in_the_status_over_a_restart() {
     assert!(lost_at > 0.0);
 
     cluster.wait("the loss is saved", || {
-        fs::read_to_string(cluster.dir(0).join("cluster.losses"))
-            .is_ok_and(|text| text.contains(LOSS))
+        let losses = saved_record(&cluster, 0).losses;
+        losses.iter().any(|loss| loss.text.contains(LOSS))
     });
     assert_eq!(cluster.stop(0), Some(0));
     cluster.run(0, 1);

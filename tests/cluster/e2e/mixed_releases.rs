@@ -1,46 +1,30 @@
-//! A cluster of the last release is upgraded to this build, node by node, while clients write.
+//! The two ways in which `docs/guides/upgrade.md` upgrades a cluster, while clients write.
 //!
-//! `LARDER_TEST_LAST_RELEASE` is the path of that release's program, as `tests/last-release` prints
-//! it. If it is empty or not set, this build plays both parts: it is upgraded from its own format
-//! level to the next one.
+//! `LARDER_TEST_LAST_RELEASE` is the path of an earlier program, as `tests/last-release` prints it.
+//! Without it, this build plays both parts.
 
 use std::env;
-
-use larder::base::format::RELEASE_LEVEL;
+use std::process::Command;
 
 use support::client::Client;
 use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::formats::{data_dir, files_in};
 use support::program::larder_path;
-use support::sample_data;
 use support::writers::{PORTS, Writers, gateway_address};
+use support::{sample_data, tool};
 
 const NODES: usize = 3;
 /// Attempts of the writers while a node is stopped.
 const ATTEMPTS_IN_ABSENCE: u64 = 50;
 
-/// The program of a node.
-struct Release {
-    program: String,
-    /// The value of `debug-format-level`; 0 for the program's own level.
-    pretended_level: u16,
+fn last_release() -> String {
+    env::var("LARDER_TEST_LAST_RELEASE").unwrap_or_else(|_| larder_path().to_owned())
 }
 
-/// The old release and the new one.
-fn releases() -> [Release; 2] {
-    let this_build = |pretended_level| Release {
-        program: larder_path().to_owned(),
-        pretended_level,
-    };
-    match env::var("LARDER_TEST_LAST_RELEASE") {
-        Ok(program) if !program.is_empty() => [
-            Release {
-                program,
-                pretended_level: 0,
-            },
-            this_build(0),
-        ],
-        _ => [this_build(0), this_build(RELEASE_LEVEL + 1)],
-    }
+/// The first line of `--print-formats`.
+fn protocol_of(program: &str) -> Option<String> {
+    let printed = tool::run(Command::new(program).arg("--print-formats"), b"");
+    printed.stdout.lines().next().map(str::to_owned)
 }
 
 /// A cluster with its data and its writing clients.
@@ -51,9 +35,10 @@ struct Upgrade {
 }
 
 impl Upgrade {
-    fn begin(release: &Release) -> Self {
-        let mut cluster = Cluster::prepare(&[PORTS, SHORT_TIMEOUT, &["--dir", "{dir}"]].concat());
-        cluster.program = Some(release.program.clone());
+    fn begin(program: &str) -> Self {
+        let flags = [PORTS, SHORT_TIMEOUT, &["--dir", "{dir}/data"]].concat();
+        let mut cluster = Cluster::prepare(&flags);
+        cluster.program = Some(program.to_owned());
         cluster.bootstrap(NODES);
         cluster.wait_ok();
         let descriptions = sample_data::fill(&mut gateway(&cluster, 0));
@@ -67,26 +52,21 @@ impl Upgrade {
         }
     }
 
-    fn start(&mut self, node: usize, release: &Release) {
-        self.cluster.program = Some(release.program.clone());
-        self.cluster.run_with_flags(
-            node,
-            NODES,
-            &["--debug-format-level", &release.pretended_level.to_string()],
-        );
-        self.check_data();
+    fn run(&mut self, node: usize, program: &str) {
+        self.cluster.program = Some(program.to_owned());
+        self.cluster.run(node, NODES);
     }
 
-    fn restart(&mut self, node: usize, release: &Release) {
-        assert_eq!(
-            self.cluster.stop(node),
-            Some(0),
-            "{}",
-            self.cluster.output()
-        );
+    fn stop(&mut self, node: usize) {
+        self.cluster.stop_together(&[node]);
         self.writers
             .wait_for_attempts(&self.cluster, ATTEMPTS_IN_ABSENCE);
-        self.start(node, release);
+    }
+
+    fn restart(&mut self, node: usize, program: &str) {
+        self.stop(node);
+        self.run(node, program);
+        self.check_data();
     }
 
     /// Waits until each slot has its owner and its replica, and reads the data through each
@@ -99,10 +79,6 @@ impl Upgrade {
             sample_data::check_user(&mut client);
         }
     }
-
-    fn levels(&self) -> [String; NODES] {
-        std::array::from_fn(|node| self.cluster.info(node, "cluster_format_level"))
-    }
 }
 
 fn gateway(cluster: &Cluster, node: usize) -> Client {
@@ -111,11 +87,11 @@ fn gateway(cluster: &Cluster, node: usize) -> Client {
 
 #[test]
 #[ignore = "nightly"]
-fn an_upgrade_keeps_all_data_through_a_failover_and_a_step_back() {
-    let [old, new] = releases();
-    let mut upgrade = Upgrade::begin(&old);
-    let old_levels = upgrade.levels();
-    upgrade.restart(0, &new);
+fn a_rolling_upgrade_within_one_protocol_keeps_all_data_through_a_failover() {
+    let new = larder_path();
+    let old = Some(last_release()).filter(|old| protocol_of(old) == protocol_of(new));
+    let mut upgrade = Upgrade::begin(old.as_deref().unwrap_or(new));
+    upgrade.restart(0, new);
 
     // An old and a new node remain. They take over, and copy the slots that lack a replica to each
     // other.
@@ -125,24 +101,39 @@ fn an_upgrade_keeps_all_data_through_a_failover_and_a_step_back() {
         upgrade.cluster.has_failed_over(0, &crashed)
     });
     upgrade.check_data();
+
     // The node has no keys, so slots of both releases migrate to it.
-    upgrade.start(1, &new);
+    upgrade.run(1, new);
+    upgrade.check_data();
     assert_ne!(upgrade.cluster.info(1, "cluster_slots_owned"), "0");
 
-    // The old release reads the directory that the new one has written.
-    upgrade.restart(0, &old);
-    upgrade.restart(2, &new);
-    assert_eq!(
-        upgrade.levels(),
-        old_levels,
-        "one node still runs the old release"
-    );
+    upgrade.restart(2, new);
+    upgrade.writers.check(&upgrade.cluster);
+}
 
-    upgrade.restart(0, &new);
-    let new_level = new.pretended_level.max(RELEASE_LEVEL).to_string();
-    upgrade.cluster.wait("the cluster has the new level", || {
-        upgrade.levels().iter().all(|level| *level == new_level)
-    });
+#[test]
+#[ignore = "nightly"]
+fn an_upgrade_that_stops_all_nodes_keeps_all_data() {
+    let old = last_release();
+    let new = larder_path();
+    let mut upgrade = Upgrade::begin(&old);
+
+    // The operator first tries a rolling upgrade, and goes back.
+    if protocol_of(&old) != protocol_of(new) {
+        upgrade.stop(0);
+        let before = files_in(&data_dir(&upgrade.cluster, 0));
+        upgrade.run(0, new);
+        assert_eq!(upgrade.cluster.wait_exit(0), Some(1));
+        assert!(upgrade.cluster.last_output(0).contains("Stop all nodes"));
+        assert!(files_in(&data_dir(&upgrade.cluster, 0)) == before);
+        upgrade.run(0, &old);
+        upgrade.check_data();
+    }
+
+    upgrade.cluster.stop_together(&upgrade.cluster.running());
+    for node in 0..NODES {
+        upgrade.run(node, new);
+    }
     upgrade.check_data();
     upgrade.writers.check(&upgrade.cluster);
 }

@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use larder::base::clock::Clock;
-use larder::base::format::FormatLevels;
 use larder::base::rng::Rng;
+use larder::base::version::PROTOCOL_VERSION;
 use larder::cluster_node::gossip::membership::{Gossip, GossipConfig, MembershipView};
 use larder::cluster_node::gossip::metadata::NodeMetadata;
 use larder::cluster_node::transport::frame::PeerHello;
@@ -89,7 +89,7 @@ impl Node {
         let addr = listener.local_addr().unwrap();
         let id = NodeId::random(&mut Rng::seeded(seed));
         let identity = watch::Sender::new(Identity {
-            levels: FormatLevels::default(),
+            protocol: PROTOCOL_VERSION,
             cluster_name: "larder".to_owned(),
             node_id: id,
             incarnation,

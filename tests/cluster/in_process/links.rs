@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use larder::base::clock::Clock;
-use larder::base::format::FormatLevels;
+use larder::base::version::PROTOCOL_VERSION;
 use larder::cluster_node::transport::frame::PeerHello;
 use larder::cluster_node::transport::net::{BoxFuture, Net, TcpNet};
 use larder::cluster_node::transport::noise::Secrets;
@@ -50,7 +50,7 @@ impl Node {
             .expect("a port");
         let address = listener.local_addr().expect("an address");
         let identity = watch::Sender::new(Identity {
-            levels: FormatLevels::default(),
+            protocol: PROTOCOL_VERSION,
             cluster_name: "larder".to_owned(),
             node_id: id(number),
             incarnation: 1,

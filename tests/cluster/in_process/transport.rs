@@ -11,11 +11,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use larder::base::clock::Clock;
-use larder::base::format::FormatLevels;
 use larder::base::limits::{PEER_CONTROL_MAX_BYTES, PEER_PUBLISH_MAX_BYTES};
 use larder::base::lock::Mutex;
 use larder::base::rng::Rng;
+use larder::base::version::PROTOCOL_VERSION;
 use larder::cluster_node::limits::{PEER_BULK_MAX_BYTES, PEER_TICK};
+use larder::cluster_node::transport::frame::greeting;
 use larder::cluster_node::transport::frame::{LinkClass, PeerHello};
 use larder::cluster_node::transport::net::{BoxFuture, Net, TcpNet};
 use larder::cluster_node::transport::noise::OPENING_BYTES;
@@ -101,7 +102,7 @@ impl Node {
         let listener = TcpNet.listen(any_port()).await.unwrap();
         let addr = listener.local_addr().unwrap();
         let identity = watch::Sender::new(Identity {
-            levels: FormatLevels::default(),
+            protocol: PROTOCOL_VERSION,
             cluster_name: name.to_owned(),
             node_id: NodeId::random(&mut Rng::seeded(seed)),
             incarnation: seed,
@@ -524,7 +525,7 @@ fn connections_with_another_protocol_are_closed() {
             eventually("the fault is counted", || faults.get(fault) == before + 1).await;
         }
         let mut stream = TcpStream::connect(b.addr).await.unwrap();
-        let mut opening = b"larder\xff\xff12345678".to_vec();
+        let mut opening = greeting("larder", PROTOCOL_VERSION + 1).to_vec();
         opening.resize(OPENING_BYTES, 0);
         stream.write_all(&opening).await.unwrap();
         eventually("another version is counted", || {

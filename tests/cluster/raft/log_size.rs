@@ -4,7 +4,6 @@ use std::fs;
 use std::sync::Arc;
 
 use larder::base::clock::UnixTime;
-use larder::base::format::FormatLevels;
 use larder::base::rng::Rng;
 use larder::cluster_rules::id::NodeId;
 use larder::cluster_rules::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
@@ -35,11 +34,9 @@ fn replace(bytes: usize, byte: u8, known: TableVersion) -> TableChange {
 async fn open(net: &Net, dirs: &[TempDir]) -> Vec<RaftStorage> {
     let mut storages = Vec::new();
     for (dir, seed) in dirs.iter().zip(1..) {
-        let known = FormatLevels::default();
         let storage = node_identity::open(
             Some(dir.path()),
             WriteMode::Blocking(Arc::default()),
-            known,
             UnixTime::ZERO,
             &mut Rng::seeded(seed),
         );

@@ -5,26 +5,18 @@ use std::fs;
 use std::path::Path;
 
 use larder::base::clock::UnixTime;
-use larder::base::format::FormatLevels;
 use larder::base::rng::Rng;
 use larder::cluster_rules::id::{ClusterId, NodeId};
 use larder::cluster_rules::slot_table::{ChangeError, TableChange};
-use larder::raft::{
-    RaftStorage, STATE_FILE, WriteMode, check_state_body, check_state_file, node_identity,
-};
+use larder::raft::{RaftStorage, STATE_FILE, WriteMode, check_state_file, node_identity};
+use larder::stored::file::frame;
 
 use crate::raft::network::{Net, TIMEOUT, converge, member, run, table, until};
 
 fn open(dir: &Path, seed: u64) -> Result<RaftStorage, String> {
-    open_as(FormatLevels::default(), dir, seed)
-}
-
-/// Opens a directory as a release that reads these levels.
-fn open_as(known: FormatLevels, dir: &Path, seed: u64) -> Result<RaftStorage, String> {
     let storage = node_identity::open(
         Some(dir),
         WriteMode::Background,
-        known,
         UnixTime::ZERO,
         &mut Rng::seeded(seed),
     );
@@ -140,11 +132,11 @@ fn a_damaged_or_foreign_file_prevents_the_start() {
     later[8] = 9;
     for (bytes, expected) in [
         (&sound[..sound.len() - 1], "damaged"),
-        (&sound[..5], "not a Larder state file"),
-        (&[][..], "not a Larder state file"),
+        (&sound[..5], "damaged"),
+        (&[][..], "damaged"),
         (&flipped[..], "damaged"),
-        (&later[..], "format level 9"),
-        (&[b'x'; 400][..], "not a Larder state file"),
+        (&later[..], "version 9"),
+        (&[b'x'; 400][..], "damaged"),
     ] {
         fs::write(&path, bytes).expect("written");
         let error = open(dir.path(), 2).map(|_| ()).expect_err("not usable");
@@ -156,37 +148,6 @@ fn a_damaged_or_foreign_file_prevents_the_start() {
     }
     fs::write(&path, &sound).expect("written");
     open(dir.path(), 3).expect("sound again");
-}
-
-#[test]
-fn the_previous_release_reads_the_file_until_the_level_rises() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let path = dir.path().join(STATE_FILE);
-    let old = FormatLevels::default();
-    let new = FormatLevels::of_release(old.newest + 1);
-    for known in [old, new, old] {
-        open_as(known, dir.path(), 1).expect("a level that both releases read");
-    }
-    run(async {
-        let net = Net::new(1);
-        let node = net.open(open_as(new, dir.path(), 1).expect("a file")).await;
-        node.raise_level(new.newest).await;
-        net.kill(node.id()).await;
-    });
-    let bytes = fs::read(&path).expect("a file");
-    let error = open_as(old, dir.path(), 1)
-        .map(|_| ())
-        .expect_err("an unknown level");
-    let levels = format!(
-        "format level {}, but this release reads levels {old}",
-        new.newest
-    );
-    assert!(
-        error.contains(&levels) && !error.contains("remove"),
-        "{error}"
-    );
-    assert_eq!(fs::read(&path).expect("a file"), bytes);
-    open_as(new, dir.path(), 1).expect("its own level");
 }
 
 #[test]
@@ -312,13 +273,13 @@ fn a_log_index_at_the_integer_limit_is_rejected() {
         &[1, 0, 0],
     ]
     .concat();
-    let error = check_state_body(&body)
+    let error = check_state_file(&frame(1, &body))
         .expect_err("nothing can follow it")
         .to_string();
     assert!(error.contains("out of range"), "{error}");
     body.splice(46..56, [5]);
     assert!(
-        check_state_body(&body)
+        check_state_file(&frame(1, &body))
             .expect_err("no table")
             .to_string()
             .contains("are missing")

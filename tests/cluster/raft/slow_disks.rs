@@ -8,7 +8,6 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 use larder::base::clock::UnixTime;
-use larder::base::format::FormatLevels;
 use larder::base::rng::Rng;
 use larder::cluster_rules::health::{Bottleneck, TimeoutAdvice};
 use larder::cluster_rules::slot_table::TableChange;
@@ -39,13 +38,7 @@ impl Voters {
                 WriteMode::Blocking(Arc::clone(&write_ms))
             };
             let path = dir.path().join(number.to_string());
-            let storage = node_identity::open(
-                Some(&path),
-                mode,
-                FormatLevels::default(),
-                UnixTime::ZERO,
-                &mut rng,
-            );
+            let storage = node_identity::open(Some(&path), mode, UnixTime::ZERO, &mut rng);
             storages.push(storage.expect("a state file"));
         }
 

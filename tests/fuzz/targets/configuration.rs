@@ -19,7 +19,10 @@ pub fn run(input: &[u8]) {
     match read(text) {
         Err(message) => assert!(!message.0.is_empty()),
         Ok(config) => {
-            let written = file::render(&config, &[]);
+            let written = file::render(&sources::Startup {
+                config: config.clone(),
+                ..Default::default()
+            });
             let again = read(&written).unwrap_or_else(|why| panic!("{why}\n{written}"));
             for param in param::effective() {
                 assert_eq!(param.print(&again), param.print(&config), "{written}");

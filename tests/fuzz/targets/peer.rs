@@ -39,7 +39,7 @@ pub fn run(input: &[u8]) {
         assert_eq!(PeerHello::decode(&hello.encode()), Ok(hello));
     }
     if let Some(theirs) = rest.first_chunk::<GREETING_BYTES>() {
-        let ours = greeting("larder");
+        let ours = greeting("larder", larder::base::version::PROTOCOL_VERSION);
         assert_eq!(check_greeting(theirs, &ours).is_ok(), *theirs == ours);
     }
     gossip(rest);

@@ -6,8 +6,7 @@
 use std::io::{self, BufReader, Read};
 use std::os::unix::fs::FileExt;
 
-use larder::base::format::FormatLevels;
-use larder::cluster_rules::saved_node::SavedNode;
+use larder::persistence::node_field;
 use larder::rdb::file::{FileBatches, FileRange};
 use larder::rdb::item::{Format, FormatError, HEADER_BYTES, Item};
 use larder::rdb::reader::BatchReader;
@@ -56,7 +55,7 @@ fn read<'a>(items: impl Iterator<Item = Result<(u64, Item<'a>), FormatError>>) -
                     decode(key.kind, RdbReader::new(key.body))
                 );
             }
-            Item::Aux(_, value) => drop(SavedNode::decode(&value, FormatLevels::default())),
+            Item::Aux(_, value) => drop(node_field::decode(&value)),
             _ => {}
         }
     }

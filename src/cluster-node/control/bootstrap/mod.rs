@@ -3,10 +3,8 @@
 //!
 //! With a data directory, a promise is on disk before it is sent.
 //!
-//! - `files`: the files in the data directory
 //! - `occupants`: finds out which node answers at each seed
 
-pub(crate) mod files;
 pub(crate) mod occupants;
 
 use std::error::Error;
@@ -17,8 +15,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use self::files::BootstrapFileError;
 use self::occupants::Occupants;
+use crate::control::data_dir;
 use crate::gossip::metadata::PeerMetadata;
 use crate::gossip::seeds::Seeds;
 use crate::node::Node;
@@ -39,6 +37,7 @@ use larder_cluster_rules::slot_table::{
     ChangeError, ClientAddress, FullVersion, Member, TableChange,
 };
 use larder_raft::ConsensusError;
+use larder_stored::file::FileError;
 
 /// Period of the bootstrap's ticks.
 const TICK: Duration = Duration::from_millis(100);
@@ -73,7 +72,7 @@ pub(crate) struct BootstrapContext {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BootstrapError {
     #[error("cannot bootstrap the cluster: {0}")]
-    File(#[from] BootstrapFileError),
+    File(#[from] FileError),
     #[error("cannot bootstrap the cluster: {0}")]
     Consensus(#[from] ConsensusError),
 }
@@ -103,7 +102,7 @@ pub(crate) async fn run(mut context: BootstrapContext) -> Result<(), BootstrapEr
         return Ok(());
     }
 
-    let promise = files::load_promise(dir.as_deref())?;
+    let promise = data_dir::load_promise(dir.as_deref())?;
     let mut bootstrap_state = Bootstrap::new(settings, promise, node.boot_time());
     let mut tick_at = BootTime::ZERO;
     while !node.ownership().table().cluster.is_bootstrapped() {
@@ -132,7 +131,7 @@ pub(crate) async fn run(mut context: BootstrapContext) -> Result<(), BootstrapEr
     }
 
     let cluster = node.ownership().table().cluster;
-    Ok(files::save_cluster_id(dir.as_deref(), cluster)?)
+    Ok(data_dir::save_cluster_id(dir.as_deref(), cluster)?)
 }
 
 async fn execute(
@@ -171,7 +170,7 @@ fn persist_or_send(
 ) -> Result<(), BootstrapError> {
     match action {
         BootstrapAction::Persist(promise) => {
-            Ok(files::save_promise(context.dir.as_deref(), promise)?)
+            Ok(data_dir::save_promise(context.dir.as_deref(), promise)?)
         }
         BootstrapAction::Send {
             to,
@@ -355,7 +354,6 @@ fn to_member(peer: &PeerMetadata) -> Member {
         weight: peer.metadata.weight,
         lease_ms: peer.metadata.lease_ms,
         has_dir: peer.metadata.has_dir,
-        levels: peer.metadata.levels,
         ..Member::new(peer.process(), peer.peer_addr)
     }
 }

@@ -124,7 +124,7 @@ pub fn check_keys(
 
 impl Files {
     fn find(names: &AppendOnly, config: &Config) -> Option<Self> {
-        let snapshot = current_path(config)?;
+        let snapshot = current_path(&config.snapshot_paths()?, config.is_clustered()).to_owned();
         // Without `appendonly yes`, only outdated keys would do harm. A cluster node loads no
         // snapshot of a Redis.
         if names.request.is_none() && (config.is_clustered() || !snapshot.exists()) {

@@ -3,6 +3,7 @@
 use std::fs;
 
 use support::cluster::{Cluster, PEER_PORT};
+use support::data::larder;
 
 const KEYS: usize = 900;
 /// Flags for a copy that finds the cluster only by the addresses in its slot table.
@@ -146,41 +147,45 @@ fn a_crashed_node_returns_at_any_address_before_its_lease_has_expired() {
     );
 }
 
-/// Damages the state file of a stopped node. Its start must fail with advice that names these
-/// files, which are removed.
-fn follow_advice(cluster: &mut Cluster, node: usize, names: &[&str]) {
+/// Damages the state file of a stopped node, whose start must then fail. Follows the advice, and
+/// starts the node on an empty directory. Returns the old directory.
+fn follow_advice(cluster: &mut Cluster, node: usize) -> String {
     let path = cluster.dir(node).join("cluster.state");
     let mut bytes = fs::read(&path).expect("the state");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&path, bytes).expect("the file");
+
     cluster.run(node, cluster.len());
     assert_eq!(cluster.wait_exit(node), Some(1));
-    let output = cluster.output();
-    for name in names {
-        assert!(
-            output
-                .lines()
-                .any(|line| line.contains("it is damaged") && line.contains(name)),
-            "{output}"
-        );
-        fs::remove_file(cluster.dir(node).join(name)).expect("the file exists");
-    }
-    cluster.run(node, cluster.len());
+    let output = cluster.last_output(node);
+    assert!(
+        output.contains("it is damaged. Start this node on an empty directory"),
+        "{output}"
+    );
+
+    cluster.run_with_flags(node, cluster.len(), &["--dir", "{dir}/empty"]);
+    cluster.dir(node).display().to_string()
 }
 
 #[test]
 #[ignore = "nightly"]
 fn the_advice_for_a_damaged_state_file_keeps_the_keys() {
-    for count in [1, 3] {
-        let mut cluster = filled(count, &[]);
-        let id = cluster.info(0, "cluster_id");
-        let node = (cluster.leader() + 1) % count;
-        assert_eq!(cluster.stop(node), Some(0));
-        follow_advice(&mut cluster, node, &["cluster.state"]);
-        assert_all_keys(&cluster);
-        assert_eq!(cluster.info(node, "cluster_id"), id);
-    }
+    let mut cluster = filled(3, &[]);
+    let id = cluster.info(0, "cluster_id");
+    let node = (cluster.leader() + 1) % 3;
+    assert_eq!(cluster.stop(node), Some(0));
+    follow_advice(&mut cluster, node);
+    assert_all_keys(&cluster);
+    assert_eq!(cluster.info(node, "cluster_id"), id);
+
+    let mut cluster = filled(1, &[]);
+    assert_eq!(cluster.stop(0), Some(0));
+    let old = follow_advice(&mut cluster, 0);
+    cluster.wait_ok();
+    let imported = larder(cluster.address(0), &["import", &old]);
+    assert!(imported.status.success(), "{}", imported.all());
+    assert_all_keys(&cluster);
 }
 
 #[test]
@@ -188,11 +193,20 @@ fn the_advice_for_a_damaged_state_file_keeps_the_keys() {
 fn the_advice_for_a_damaged_state_file_leads_to_a_new_cluster_after_a_crash() {
     let mut cluster = filled(1, &[]);
     cluster.kill(0);
-    follow_advice(
-        &mut cluster,
-        0,
-        &["cluster.state", "cluster.id", "cluster.promise"],
-    );
+    follow_advice(&mut cluster, 0);
     cluster.wait_ok();
     cluster.connect(0).check("SET key value", "OK");
+}
+
+#[test]
+#[ignore = "nightly"]
+fn the_only_node_continues_from_its_snapshot_without_its_state_file() {
+    let mut cluster = filled(1, &[]);
+    let id = cluster.info(0, "cluster_id");
+    assert_eq!(cluster.stop(0), Some(0));
+    fs::remove_file(cluster.dir(0).join("cluster.state")).expect("the file exists");
+
+    cluster.run(0, 1);
+    assert_all_keys(&cluster);
+    assert_eq!(cluster.info(0, "cluster_id"), id);
 }

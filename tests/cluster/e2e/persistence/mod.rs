@@ -6,8 +6,6 @@ mod attributes;
 mod database_transfers;
 mod databases;
 mod differential;
-mod format_levels;
-mod formats;
 mod from_redis;
 mod full_disks;
 mod identity;
