@@ -1,5 +1,4 @@
-//! Messages between nodes, from the handshake on, and all else that the program encodes with
-//! postcard.
+//! Messages between nodes, from the handshake on.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,8 +8,8 @@ use chitchat::transport::{ChannelTransport, Transport};
 use chitchat::{
     ChitchatConfig, ChitchatId, ChitchatMessage, FailureDetectorConfig, spawn_chitchat,
 };
-use larder::base::format::FormatLevels;
 use larder::base::slot::SpreadDatabase;
+use larder::base::version::PROTOCOL_VERSION;
 use larder::cluster_node::gossip::codec;
 use larder::cluster_node::gossip::metadata::{self, NodeMetadata};
 use larder::cluster_node::replication::changesets::{Acknowledgement, MessageHeader};
@@ -20,40 +19,32 @@ use larder::cluster_node::transport::frame::{
     HEADER_BYTES, LinkClass, PeerHello, Reassembler, fragments,
 };
 use larder::cluster_node::transport::noise::{self, ClusterSecret, OPENING_BYTES, Secrets};
-use larder::cluster_rules::bootstrap::PersistedState;
 use larder::cluster_rules::health::{Bottleneck, TimeoutAdvice};
 use larder::cluster_rules::id::{ClusterId, NodeId};
 use larder::cluster_rules::node_removal::{KeyCount, NodeMemory};
-use larder::cluster_rules::saved_node::SavedNode;
 use larder::cluster_rules::slot_table::{SlotTable, TableVersion};
-use larder::command::acl::sources::AgreedUsers;
 use larder::command::core::gateway_link::{LinkMessage, PROVISIONAL, RESERVED, Refusal};
 use larder::command::scripting::function::shared::StoredLibrary;
 use larder::hub::overview::report::Report;
 use larder::hub::pubsub::forward::{ForwardQueues, Records};
-use larder::raft::{RaftMessage, RaftReply, StoredState};
+use larder::raft::{RaftMessage, RaftReply};
 use larder::resp::args::OwnedArgs;
 use larder::resp::reply::{Proto, Reply};
-use larder::store::replication::journal::Journal;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use support::frame::Frame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
 use crate::persistence::formats::variants::all_variants;
-use crate::persistence::formats::{block_on, check_messages, read_messages};
+use crate::persistence::formats::{block_on, check_messages, meaning, read_messages};
 
 const CLUSTER_NAME: &str = "samples";
-
-fn meaning(value: &impl Serialize) -> Option<String> {
-    Some(ron::to_string(value).expect("a text"))
-}
 
 fn encode_all<T: Deserialize<'static>>(encode: impl Fn(&T) -> Vec<u8>) -> Vec<Vec<u8>> {
     all_variants().iter().map(encode).collect()
 }
 
-/// Checks a type that is sent or saved as bare postcard.
+/// Checks a type that is sent as bare postcard.
 fn check_postcard<T: Serialize + DeserializeOwned>(name: &str) {
     let written = encode_all(|value: &T| postcard::to_vec(value).expect("bytes"));
     check_messages(name, &written, |bytes| {
@@ -104,16 +95,6 @@ fn an_abridged_slot_table_is_frozen() {
     );
 }
 
-/// The files of a real cluster have only some of the variants.
-#[test]
-fn the_contents_of_files_are_frozen() {
-    check_postcard::<StoredState>("file-state");
-    check_postcard::<PersistedState>("file-promise");
-    check_postcard::<AgreedUsers>("file-users");
-    check_postcard::<SavedNode>("file-snapshot-node");
-    check_postcard::<(u16, Journal)>("file-snapshot-journal");
-}
-
 /// An opening has a new random key each time, so only its acceptance counts. That covers the
 /// greeting, the derivation of the key from the secret, and the ciphers.
 #[test]
@@ -125,6 +106,7 @@ fn a_frozen_handshake_is_accepted() {
             accepted: None,
         },
         CLUSTER_NAME,
+        PROTOCOL_VERSION,
     );
     let traffic = Arc::default();
     let mut opening = vec![0; OPENING_BYTES];
@@ -187,7 +169,6 @@ fn the_metadata_of_a_node_is_frozen() {
         name: "first".to_owned(),
         has_dir: true,
         spread: SpreadDatabase::new(15).expect("a database"),
-        levels: FormatLevels::of_release(5),
         table_generation: 6,
         table_version: TableVersion(7),
         cluster: ClusterId(8),
@@ -214,11 +195,7 @@ fn the_metadata_of_a_node_is_frozen() {
         cluster_counters: [29, 30, 31, 32, 33],
         clock_step: None,
     };
-    let new_node = NodeMetadata {
-        levels: FormatLevels::of_release(1),
-        ..NodeMetadata::default()
-    };
-    let written = [node, new_node].map(|node| {
+    let written = [node, NodeMetadata::default()].map(|node| {
         let lines = node
             .encode(NodeId([0xab; 20]), 13)
             .into_iter()

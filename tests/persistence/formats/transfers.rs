@@ -16,10 +16,9 @@ use larder::store::replication::record::{BodyKind, EntryMeta, Record, RecordErro
 use larder::store::replication::send_buffer::SendBuffer;
 use larder::store::string_attributes::{AttributesBuf, CacheTag};
 use support::embedded::EmbeddedServer;
-use support::formats::ADVICE;
 use support::sample_data::{create_keys, describe_key, key_names};
 
-use crate::persistence::formats::{block_on, check_messages};
+use crate::persistence::formats::{PROTOCOL_ADVICE, block_on, check_messages};
 
 fn new_server() -> EmbeddedServer {
     EmbeddedServer::with_manual_clock(Config {
@@ -136,7 +135,7 @@ fn all_kinds_of_records_are_frozen() {
     assert_eq!(
         BTreeSet::from_iter(kinds),
         sampled,
-        "a kind of record has no sample in this test\n{ADVICE}"
+        "a kind of record has no sample in this test\n{PROTOCOL_ADVICE}"
     );
     let mut entry = written[0].clone();
     for body in 1..=u8::MAX {
