@@ -3,6 +3,9 @@
 //!
 //! `LARDER_TEST_WRITE_README=1 cargo test --test integration docs::` updates the tables.
 
+#[path = "public_names.rs"]
+mod public_names;
+
 use larder::cli;
 use larder::command::core::registry::Command;
 use larder::command::core::spec::CommandGroup;
@@ -271,7 +274,11 @@ fn unknown(span: &str) -> Option<&'static str> {
 fn names_in_the_text_are_those_of_the_program() {
     let mut wrong = Vec::new();
     for page in all_pages() {
-        let spans = code_spans(&read(&page));
+        let mut spans = code_spans(&read(&page));
+        if page == "docs/CHANGELOG.md" {
+            let former = public_names::former_names();
+            spans.retain(|span| !former.contains(span));
+        }
         let unknown = spans
             .iter()
             .filter_map(|span| unknown(span).map(|why| format!("{page}: {span}: {why}")));
