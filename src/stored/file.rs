@@ -24,8 +24,8 @@ const FILE_MAX_BYTES: usize = 64 << 20;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidFile {
     #[error(
-        "it is damaged. Start this node on an empty directory, and it joins the other nodes as a new one. If they \
-        lack its data, `larder import DIR` brings that back from this directory"
+        "it is damaged. Start this node on an empty directory, and it joins the other nodes as a new one. If there \
+        are none, `larder import DIR` copies the data of this directory into a new server"
     )]
     Damaged,
     #[error(transparent)]

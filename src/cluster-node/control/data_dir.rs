@@ -26,8 +26,8 @@ pub enum DataDirError {
     File(#[from] FileError),
     #[error(
         "{0} is missing, although the directory has other files of a node. Put it back. Or start this node on an \
-        empty directory, and it joins the other nodes as a new one. If they lack its data, `larder import DIR` brings \
-        that back from this directory"
+        empty directory, and it joins the other nodes as a new one. If there are none, `larder import DIR` copies \
+        the data of this directory into a new server"
     )]
     Missing(PathBuf),
 }

@@ -39,15 +39,17 @@ pub(crate) fn users(bytes: &[u8]) -> Option<Vec<u8>> {
     from_postcard::<AgreedUsers>(bytes)
 }
 
-/// Version 1 is a line of hexadecimal digits.
+/// Version 1 is a line of 32 hexadecimal digits. It has no checksum, so only that length shows a
+/// truncation.
 pub(crate) fn cluster_id(bytes: &[u8]) -> Option<Vec<u8>> {
     #[derive(Serialize)]
     struct SavedClusterId {
         cluster: u128,
     }
 
-    let cluster = u128::from_str_radix(str::from_utf8(bytes).ok()?.trim(), 16).ok()?;
-    (cluster != 0).then(|| with_names(&SavedClusterId { cluster }))?
+    let digits = str::from_utf8(bytes).ok()?.trim();
+    let cluster = u128::from_str_radix(digits, 16).ok()?;
+    (digits.len() == 32 && cluster != 0).then(|| with_names(&SavedClusterId { cluster }))?
 }
 
 /// Version 1 is JSON, with the same names.
