@@ -305,6 +305,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
     );
 
     let hub = Arc::new(Hub {
+        staging: Default::default(),
         config: store,
         keyspace,
         keyspace_events: events,

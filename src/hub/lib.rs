@@ -40,6 +40,7 @@ use std::sync::Arc;
 use larder_base::clock::Clock;
 use larder_config::store::ConfigStore;
 use larder_store::keyspace::Keyspace;
+use larder_store::staging::Staging;
 
 /// Handles to all shared services. A method that needs several of them is in the module of its
 /// subject.
@@ -47,6 +48,8 @@ pub struct Hub {
     pub config: Arc<ConfigStore>,
     pub clock: Clock,
     pub keyspace: Arc<Keyspace>,
+    /// The large collections that clients have sent in part.
+    pub staging: Staging,
     pub keyspace_events: Arc<pubsub::keyspace_events::EventDispatcher>,
     pub rules: cache::rules::Rules,
     pub key_shapes: cache::key_shapes::KeyShapes,

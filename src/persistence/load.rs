@@ -83,6 +83,9 @@ struct Loader<'a> {
     order: Mutex<LoadOrder>,
     loaded: Mutex<Loaded>,
     dictionaries: Dictionaries,
+    /// Long lists and hashes load one at a time. A training for one of them sees only the store
+    /// beside it, and its dictionary would be of no use for another that is under way.
+    long_collection: Mutex<()>,
 }
 
 /// Parts end in any order. A slot counts as loaded when all parts up to its last one have ended.
@@ -137,6 +140,7 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, is_restart_file: boo
         }),
         loaded: Mutex::default(),
         dictionaries,
+        long_collection: Mutex::default(),
     };
 
     hub.keyspace.load_snapshot(|| {
@@ -388,6 +392,8 @@ impl<'a> Loader<'a> {
                     counts.expired_keys += 1;
                 }
                 (db, Item::Key(key)) => {
+                    let is_long = batch.long_value.is_some() && kind::is_list_or_hash(key.kind);
+                    let _turn = is_long.then(|| self.long_collection.lock());
                     let key = match self.decode(db as usize, key, batch.long_value) {
                         Ok(key) => key,
                         Err(reason) => {
@@ -401,7 +407,7 @@ impl<'a> Loader<'a> {
                     let (keys, bytes) = &mut shards[shard];
                     *bytes += key.bytes();
                     keys.push(key);
-                    if keys.len() >= LOADED_PER_STEP || *bytes >= STEP_BYTES {
+                    if is_long || keys.len() >= LOADED_PER_STEP || *bytes >= STEP_BYTES {
                         store(shard, keys);
                         *bytes = 0;
                     }
@@ -456,13 +462,14 @@ impl<'a> Loader<'a> {
                 db,
                 name: &key.name,
             };
-            let mut arrival = Arrival::default();
+            let mut arrival = Arrival::new(arriving.keyspace);
             let grown =
                 &mut |collection: &mut dyn Compressible| arrival.follow_load(arriving, collection);
-            let mut value =
-                rdb::decode_body(key.kind, body, &self.thresholds, grown).map_err(invalid)?;
+            let dictionaries = Some(&self.dictionaries as _);
+            let mut value = rdb::decode_body(key.kind, body, &self.thresholds, dictionaries, grown)
+                .map_err(invalid)?;
             if let Some(collection) = value.compressible_mut() {
-                arrival.finish_load(arriving, collection);
+                arrival.finish(arriving, collection);
             }
             Ok(value)
         };

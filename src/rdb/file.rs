@@ -71,7 +71,9 @@ pub struct FileBatch<'a> {
 impl FileBatch<'_> {
     /// As [`Batch::items`].
     pub fn items(&self) -> impl Iterator<Item = Result<(u64, Item<'_>), FormatError>> {
-        let Batch { format, db, bytes } = &self.batch;
+        let Batch {
+            format, db, bytes, ..
+        } = &self.batch;
         let long_key = self.long_value.map(|_| match &self.unsupported {
             Some(name) => Ok((*db, Item::Unsupported(name.clone()))),
             None => Ok((*db, item::read_head(&mut RdbReader::new(bytes), *format)?)),
@@ -142,7 +144,12 @@ impl<'a> FileBatches<'a> {
         bytes.truncate(length);
         self.rest.start = long_value.map_or(rest.start + length as u64, |value| value.end);
         Ok(Some(FileBatch {
-            batch: Batch { format, db, bytes },
+            batch: Batch {
+                format,
+                db,
+                bytes,
+                part: None,
+            },
             long_value,
             unsupported,
         }))

@@ -11,7 +11,7 @@ use larder_stored::format::{NewerVersion, RESTART_FILE};
 /// Length of the magic word and the version at the start of a file.
 pub const HEADER_BYTES: usize = 9;
 /// The header of a restart file. Redis and Valkey refuse it before they load any key.
-pub const RESTART_HEADER: &[u8; HEADER_BYTES] = b"LARDER001";
+pub const RESTART_HEADER: &[u8; HEADER_BYTES] = b"LARDER002";
 const _: () = assert!((RESTART_HEADER[8] - b'0') as u16 == RESTART_FILE.version);
 /// First version with a checksum at the end of the file.
 const CHECKSUM_VERSION: u16 = 5;

@@ -1,13 +1,19 @@
 //! Reads an RDB stream from its start to its end, in batches of whole items. It holds one batch, or
-//! one item that is larger, and verifies the checksum at the end.
+//! one item that is larger, and verifies the checksum at the end. On request it splits large
+//! collections into parts, so that no batch grows with them.
 
-use std::io::{self, Read};
+use std::io::{self, BufRead, BufReader, Read};
 
 use crate::item::{self, Format, FormatError, HEADER_BYTES, Item};
+use crate::skip;
 use larder_base::crc64::continue_crc64;
+use larder_store::staging::PartNumber;
+use larder_store::value::rdb::{MalformedValue, RdbReader, put_length};
 
 /// Bytes of one read.
 const READ_BYTES: usize = 256 * 1024;
+/// Approximate plain bytes of a part. An element is never split.
+const PART_BYTES: usize = 256 * 1024;
 const CHECKSUM_BYTES: usize = 8;
 
 /// Reason why a file cannot be read to its end.
@@ -26,6 +32,8 @@ pub struct Batch {
     /// The database of the first keys.
     pub db: u64,
     pub bytes: Vec<u8>,
+    /// If set, the only item is a key with some elements of a large collection.
+    pub part: Option<PartNumber>,
 }
 
 impl Batch {
@@ -59,10 +67,20 @@ pub(super) fn whole_items(bytes: &[u8], format: Format, db: &mut u64) -> usize {
     length
 }
 
+/// A collection of which some parts are left.
+#[derive(Debug)]
+struct SplitKey {
+    /// All bytes of its item before the number of elements.
+    head: Vec<u8>,
+    kind: u8,
+    elements_left: u64,
+    next_index: u64,
+}
+
 /// Reads the batches of one file.
 #[derive(Debug)]
 pub struct BatchReader<R> {
-    source: R,
+    source: BufReader<R>,
     format: Format,
     /// Bytes that were read and belong to no batch yet.
     unread: Vec<u8>,
@@ -72,6 +90,8 @@ pub struct BatchReader<R> {
     /// Number of bytes before `unread`.
     position: u64,
     has_ended: bool,
+    splits_keys: bool,
+    split_key: Option<SplitKey>,
 }
 
 impl<R: Read> BatchReader<R> {
@@ -90,7 +110,7 @@ impl<R: Read> BatchReader<R> {
         let unread = Vec::new();
         let position = header.len() as u64;
         Ok(Self {
-            source,
+            source: BufReader::with_capacity(READ_BYTES, source),
             format,
             unread,
             item_max_bytes,
@@ -98,7 +118,18 @@ impl<R: Read> BatchReader<R> {
             checksum,
             position,
             has_ended: false,
+            splits_keys: false,
+            split_key: None,
         })
+    }
+
+    /// Splits each large list, set, sorted set and hash into [parts](Batch::part). The limit for an
+    /// item then applies to their elements.
+    pub fn in_parts(self) -> Self {
+        Self {
+            splits_keys: true,
+            ..self
+        }
     }
 
     /// Number of bytes up to the end of the last batch.
@@ -108,7 +139,7 @@ impl<R: Read> BatchReader<R> {
 
     /// The bytes that were read beyond the end of the file.
     pub fn into_surplus(self) -> Vec<u8> {
-        self.unread
+        [&self.unread, self.source.buffer()].concat()
     }
 
     /// All bytes after the end of the file.
@@ -124,21 +155,105 @@ impl<R: Read> BatchReader<R> {
     pub fn next_batch(&mut self) -> Result<Option<Batch>, ReadError> {
         let db = self.db;
         while !self.has_ended {
+            if let Some(key) = self.split_key.take() {
+                return self.next_part(key).map(Some);
+            }
             if let length @ 1.. = whole_items(&self.unread, self.format, &mut self.db) {
-                let bytes = self.take(length);
                 return Ok(Some(Batch {
                     format: self.format,
                     db,
-                    bytes,
+                    bytes: self.take(length),
+                    part: None,
                 }));
             }
-            match item::parse(&self.unread, self.format) {
+
+            let mut head = RdbReader::new(&self.unread);
+            match item::read_head(&mut head, self.format) {
+                Ok(Item::Key(key)) => self.read_value(key.kind, self.unread.len() - head.left())?,
+                // Any other item but the end would have been whole.
                 Ok(_) => self.finish()?,
                 Err(FormatError::Truncated) => self.read_more()?,
                 Err(error) => return Err(error.into()),
             }
         }
         Ok(None)
+    }
+
+    /// Reads to the end of the value that begins at `start`, or begins to split it.
+    fn read_value(&mut self, kind: u8, start: usize) -> Result<(), ReadError> {
+        let Some(prefix_bytes) = skip::bytes_before_count(kind).filter(|_| self.splits_keys) else {
+            return self.scan(start, |value| skip::value(value, kind)).map(drop);
+        };
+
+        let read_count =
+            |value: &mut RdbReader<'_>| value.skip(prefix_bytes).and_then(|()| value.number());
+        let (count, first) = self.scan(start, read_count)?;
+        if self.scan_part(kind, first, count)?.0 < count {
+            let mut head = self.take(first);
+            head.truncate(start + prefix_bytes);
+            self.split_key = Some(SplitKey {
+                head,
+                kind,
+                elements_left: count,
+                next_index: 0,
+            });
+        }
+        Ok(())
+    }
+
+    fn next_part(&mut self, mut key: SplitKey) -> Result<Batch, ReadError> {
+        let (count, end) = self.scan_part(key.kind, 0, key.elements_left)?;
+        let mut bytes = key.head.clone();
+        put_length(&mut bytes, count);
+        bytes.append(&mut self.take(end));
+
+        let part = PartNumber {
+            index: key.next_index,
+            is_last: count == key.elements_left,
+        };
+        key.elements_left -= count;
+        key.next_index += 1;
+        self.split_key = (!part.is_last).then_some(key);
+
+        Ok(Batch {
+            format: self.format,
+            db: self.db,
+            bytes,
+            part: Some(part),
+        })
+    }
+
+    /// Reads the elements of one part, `most` at most. Returns their number and their end.
+    fn scan_part(&mut self, kind: u8, start: usize, most: u64) -> Result<(u64, usize), ReadError> {
+        self.scan(start, |elements| {
+            let left = elements.left();
+            let mut count = 0;
+            while count < most
+                && left - elements.left() + elements.skipped_decompressed_bytes() < PART_BYTES
+            {
+                skip::element(elements, kind)?;
+                count += 1;
+            }
+            Ok(count)
+        })
+    }
+
+    /// Runs `parse` on the bytes from `start` on, and reads more whenever it needs them. So it
+    /// never starts over, however short the reads are. Also returns where it has stopped.
+    fn scan<T>(
+        &mut self,
+        start: usize,
+        parse: impl FnOnce(&mut RdbReader<'_>) -> Result<T, MalformedValue>,
+    ) -> Result<(T, usize), ReadError> {
+        let mut input = ScanInput {
+            reader: self,
+            position: start,
+            error: None,
+        };
+        match parse(&mut RdbReader::of_file(&mut input, u64::MAX)) {
+            Ok(result) => Ok((result, input.position)),
+            Err(MalformedValue) => Err(input.error.unwrap_or(FormatError::Malformed.into())),
+        }
     }
 
     fn take(&mut self, length: usize) -> Vec<u8> {
@@ -148,22 +263,24 @@ impl<R: Read> BatchReader<R> {
         std::mem::replace(&mut self.unread, rest)
     }
 
-    /// Reads once, up to twice the length. If the source fills the buffer, a long item is parsed
-    /// only a few times. A socket may have no more bytes after the file, so this function cannot
-    /// wait for a full buffer.
+    /// Reads once. A socket may have no more bytes after the file, so this function cannot wait for
+    /// a full buffer.
     fn read_more(&mut self) -> Result<(), ReadError> {
-        let before = self.unread.len();
-        if before >= self.item_max_bytes {
+        let room_bytes = self.item_max_bytes.saturating_sub(self.unread.len());
+        if room_bytes == 0 {
             return Err(FormatError::TooLong(self.item_max_bytes).into());
         }
-        let wanted = before.max(READ_BYTES).min(self.item_max_bytes - before);
-        self.unread.resize(before + wanted, 0);
-        let read = self.source.read(&mut self.unread[before..]);
-        self.unread.truncate(before + *read.as_ref().unwrap_or(&0));
-        match read {
-            Ok(0) => Err(FormatError::Truncated.into()),
-            Err(error) if error.kind() != io::ErrorKind::Interrupted => Err(error.into()),
-            _ => Ok(()),
+
+        match self.source.fill_buf() {
+            Ok([]) => Err(FormatError::Truncated.into()),
+            Ok(bytes) => {
+                let length = bytes.len().min(room_bytes);
+                self.unread.extend_from_slice(&bytes[..length]);
+                self.source.consume(length);
+                Ok(())
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -184,5 +301,34 @@ impl<R: Read> BatchReader<R> {
         } else {
             Err(FormatError::Checksum.into())
         }
+    }
+}
+
+/// The unread bytes of a reader from some position on, and then those of its source.
+struct ScanInput<'a, R> {
+    reader: &'a mut BatchReader<R>,
+    position: usize,
+    /// The reason why there are no more bytes.
+    error: Option<ReadError>,
+}
+
+impl<R: Read> BufRead for ScanInput<'_, R> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        while self.position == self.reader.unread.len() && self.error.is_none() {
+            self.error = self.reader.read_more().err();
+        }
+        Ok(&self.reader.unread[self.position..])
+    }
+
+    fn consume(&mut self, bytes: usize) {
+        self.position += bytes;
+    }
+}
+
+impl<R: Read> Read for ScanInput<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let bytes = self.fill_buf()?.read(buffer)?;
+        self.consume(bytes);
+        Ok(bytes)
     }
 }

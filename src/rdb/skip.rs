@@ -2,7 +2,7 @@
 //! round, so the work is linear in the input.
 
 use crate::item::Vendor;
-use larder_store::value::rdb::{MalformedValue, RdbReader, kind};
+use larder_store::value::rdb::{MalformedValue, RdbReader, container, kind};
 use larder_store::value::stream::ID_BYTES;
 
 /// Bytes of a time in Unix ms, a 64-bit integer or a double.
@@ -31,28 +31,14 @@ pub(super) fn value(
     reader: &mut RdbReader<'_>,
     kind: u8,
 ) -> Result<Option<String>, MalformedValue> {
+    if let Some(bytes) = bytes_before_count(kind) {
+        reader.skip(bytes)?;
+        return each(reader, |reader| element(reader, kind)).map(|()| None);
+    }
+
     match kind {
         kind::MODULE => return module_value(reader).map(Some),
         kind::ARRAY => return array(reader).map(|()| Some("array".to_owned())),
-        kind::LIST | kind::SET | kind::LIST_QUICKLIST => each(reader, RdbReader::skip_string),
-        kind::LIST_QUICKLIST_2 => each(reader, |reader| {
-            numbers(reader, 1).and_then(|()| reader.skip_string())
-        }),
-        kind::ZSET | kind::ZSET_2 => each(reader, |reader| {
-            reader
-                .skip_string()
-                .and_then(|()| reader.score(kind).map(drop))
-        }),
-        kind::HASH => each(reader, pair),
-        kind::VALKEY_HASH => each(reader, |reader| {
-            pair(reader).and_then(|()| words(reader, 1))
-        }),
-        kind::HASH_METADATA => {
-            words(reader, 1)?;
-            each(reader, |reader| {
-                numbers(reader, 1).and_then(|()| pair(reader))
-            })
-        }
         kind::HASH_LISTPACK_EX => words(reader, 1).and_then(|()| reader.skip_string()),
         kind::STREAM_LISTPACKS
         | kind::STREAM_LISTPACKS_2
@@ -63,6 +49,35 @@ pub(super) fn value(
         _ => reader.skip_string(),
     }
     .map(|()| None)
+}
+
+/// For a type that ends with a number and as many [elements](element): the bytes before that.
+pub(super) fn bytes_before_count(kind: u8) -> Option<usize> {
+    match kind {
+        kind::LIST..=kind::ZSET_2
+        | kind::LIST_QUICKLIST
+        | kind::LIST_QUICKLIST_2
+        | kind::VALKEY_HASH => Some(0),
+        kind::HASH_METADATA => Some(WORD_BYTES),
+        _ => None,
+    }
+}
+
+/// Skips a member, a field, or a node of a list.
+pub(super) fn element(reader: &mut RdbReader<'_>, kind: u8) -> Skipped {
+    match kind {
+        kind::LIST_QUICKLIST_2 => match reader.number()? {
+            container::ELEMENTS => each(reader, RdbReader::skip_string),
+            _ => reader.skip_string(),
+        },
+        kind::ZSET | kind::ZSET_2 => reader
+            .skip_string()
+            .and_then(|()| reader.score(kind).map(drop)),
+        kind::HASH => pair(reader),
+        kind::VALKEY_HASH => pair(reader).and_then(|()| words(reader, 1)),
+        kind::HASH_METADATA => numbers(reader, 1).and_then(|()| pair(reader)),
+        _ => reader.skip_string(),
+    }
 }
 
 /// Skips a number of elements, and these elements.

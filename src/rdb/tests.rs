@@ -11,8 +11,9 @@ use crate::version::RdbVersion;
 use crate::writer::SnapshotWriter;
 use larder_base::crc64::{continue_crc64, crc64};
 use larder_store::snapshot::records::{KeyMeta, RecordBuffer};
+use larder_store::staging::PartNumber;
 use larder_store::value::ValueRef;
-use larder_store::value::rdb::{self, Dialect};
+use larder_store::value::rdb::{self, Dialect, RdbReader, kind};
 
 /// A file with one section for each value. The keys are `0`, `1` and so on.
 fn file_of(id: u64, values: &[&[u8]]) -> Vec<u8> {
@@ -107,6 +108,54 @@ fn keys_of_stream(source: impl Read, item_max_bytes: usize) -> Result<Vec<u64>, 
         keys.extend(keys_of(batch.items()));
     }
     Ok(keys)
+}
+
+/// Gives a kilobyte at a time.
+struct ShortReads<'a>(&'a [u8]);
+
+impl Read for ShortReads<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.by_ref().take(1024).read(buffer)
+    }
+}
+
+/// A reader that started over after each read would take hours.
+#[test]
+fn a_large_set_is_read_whole_or_in_parts_however_short_the_reads_are() {
+    const MEMBERS: u64 = 2_000_000;
+    let mut records = RecordBuffer::default();
+    records.push(KeyMeta::default(), b"set", |out| {
+        out.push(kind::SET);
+        rdb::put_length(out, MEMBERS);
+        for member in 0..MEMBERS {
+            rdb::put_text(out, &member.to_le_bytes());
+        }
+    });
+    let writer = SnapshotWriter::begin(Vec::new(), RdbVersion::Redis70, 1).expect("memory");
+    let file = writer.finish(&mut records).expect("memory").0;
+
+    let open = |max_bytes| BatchReader::open(ShortReads(&file), max_bytes).expect("a header");
+    for (mut reader, is_split) in [(open(usize::MAX), false), (open(1 << 20).in_parts(), true)] {
+        let mut next = 0_u64;
+        let mut parts = Vec::new();
+        while let Some(batch) = reader.next_batch().expect("a valid file") {
+            parts.extend(batch.part);
+            for (_, item) in batch.items().flatten() {
+                let Item::Key(key) = item else { continue };
+                let mut members = RdbReader::new(key.body);
+                for _ in 0..members.number().expect("a count") {
+                    assert_eq!(*members.string().expect("a member"), next.to_le_bytes());
+                    next += 1;
+                }
+            }
+        }
+
+        assert_eq!((next, parts.len() > 1), (MEMBERS, is_split));
+        for (index, part) in (0..).zip(&parts) {
+            let is_last = index + 1 == parts.len() as u64;
+            assert_eq!(*part, PartNumber { index, is_last });
+        }
+    }
 }
 
 #[test]

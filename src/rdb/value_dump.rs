@@ -18,6 +18,8 @@ use larder_store::value::{Thresholds, Value, ValueRef};
 /// RDB version and checksum.
 pub const FOOTER_BYTES: usize = 10;
 const CHECKSUM_BYTES: usize = 8;
+/// The reply of RESTORE for [`InvalidDump::Malformed`].
+pub const MALFORMED_ERROR: &str = "ERR Bad data format";
 
 /// Reason why a RESTORE payload is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,6 +26,7 @@
 //! local_slot          the number of a slot within its shard
 //! entry               binary format of an entry
 //! stored_string       the forms of a string
+//! staging             large collections that clients send in parts
 //! maintenance         a worker's background cycle
 //! recovery            clears a shard after a panic
 //! cpu                 prefetching and SIMD
@@ -66,6 +67,7 @@ pub mod replication;
 pub mod shard;
 pub mod shard_set;
 pub mod snapshot;
+pub mod staging;
 mod stored_string;
 pub mod string_attributes;
 #[cfg(test)]

@@ -13,7 +13,8 @@ use crate::older;
 const FIRST_NAMED_VERSION: u16 = 2;
 
 /// The restart file, with its values, dictionaries and journals. Its header ends with the version.
-pub const RESTART_FILE: Format = Format::new("restart file", 1);
+/// Version 1 is the same without compressed elements.
+pub const RESTART_FILE: Format = Format::new("restart file", 2);
 /// The rules of `PREFIX SET`, one on each line. From version 2 on, the first line is `#version N`.
 pub const PREFIX_RULES: Format = Format::new("prefix.rules", 1);
 /// The auxiliary field in which a node's last snapshot has its slot table.

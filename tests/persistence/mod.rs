@@ -16,6 +16,7 @@ mod large_keys;
 mod payloads;
 mod pipes;
 mod prefix_rules;
+mod round_trips;
 mod snapshots;
 mod systemd;
 mod to_redis;

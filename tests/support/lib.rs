@@ -27,6 +27,7 @@ pub mod frame;
 pub mod full_cache;
 pub mod guard_histories;
 pub mod http;
+pub mod huge_keys;
 pub mod invalidated_pages;
 pub mod limits;
 pub mod line;

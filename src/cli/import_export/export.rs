@@ -251,7 +251,7 @@ impl<W: Write> Export<'_, W> {
         self.has_read_node = true;
 
         link.request_snapshot()?;
-        let copied = link.read_snapshot(|batch| {
+        let copied = link.read_snapshot(false, |batch| {
             for (db, item) in batch.items().flatten() {
                 let written = match item {
                     Item::Key(key)
@@ -305,6 +305,7 @@ impl<W: Write> Export<'_, W> {
             key.kind,
             rdb::RdbReader::new(key.body),
             &Thresholds::default(),
+            None,
             &mut |_| {},
         );
         let hash = hash.map_err(|_| anyhow!("the hash {} is invalid", key.name.escape_ascii()))?;

@@ -4,6 +4,7 @@
 //! The cut-over pauses the writes of the source, waits until the target has all of them, and
 //! compares the keys.
 
+use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, BufRead, IsTerminal, Read, Seek};
 use std::os::fd::AsFd;
@@ -46,7 +47,7 @@ const CAUGHT_UP_BYTES: u64 = 1 << 20;
 /// Renewals of the pause within its duration.
 const RENEWALS_PER_PAUSE: u32 = 4;
 /// The exit code of an import that has ended, but has left out keys.
-const SKIPPED_EXIT_CODE: u8 = 2;
+pub(super) const SKIPPED_EXIT_CODE: u8 = 2;
 
 /// The result of an import that has ended: its first line, the keys that it has left out, and
 /// `next`.
@@ -122,14 +123,25 @@ pub(super) fn from_file(
     server: &ServerTarget,
     report: Report<'_>,
 ) -> anyhow::Result<Output> {
-    let ImportedFile { keys, skipped } = copy_file(path, server, report)?;
-    let summary = format!("imported {}", counted(keys, "key"));
-    Ok(output(&summary, &skipped, ""))
+    let file = copy_file(path, server, report)?;
+    Ok(output(&format!("imported {file}"), &file.skipped, ""))
 }
 
 pub(super) struct ImportedFile {
-    pub keys: u64,
+    keys: u64,
+    evicted_keys: u64,
     pub skipped: SkippedKeys,
+}
+
+impl fmt::Display for ImportedFile {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&counted(self.keys, "key"))?;
+        if self.evicted_keys > 0 {
+            let evicted = counted(self.evicted_keys, "key");
+            write!(out, "; the target is full, and has evicted {evicted}")?;
+        }
+        Ok(())
+    }
 }
 
 /// Copies the keys and functions of a snapshot.
@@ -147,7 +159,8 @@ pub(super) fn copy_file(
     let file = open_rewindable(path).with_context(unreadable)?;
     let open = || {
         (&file).rewind().with_context(unreadable)?;
-        BatchReader::open(&file, ITEM_MAX_BYTES).with_context(unreadable)
+        let reader = BatchReader::open(&file, ITEM_MAX_BYTES).with_context(unreadable)?;
+        anyhow::Ok(reader.in_parts())
     };
 
     // No key of a damaged file may reach the target, so the whole file is read once before the
@@ -168,7 +181,7 @@ pub(super) fn copy_file(
     let mut reader = open()?;
     let mut dictionaries = Dictionaries::default();
     let clock = Clock::system();
-    let mut copier = Copier::new(NetworkTarget::open(server, false)?, None, true);
+    let mut copier = Copier::for_file(NetworkTarget::open(server, false)?);
     let mut keys = 0;
     let mut timer = ProgressTimer::new(clock.wall_ms());
 
@@ -184,9 +197,11 @@ pub(super) fn copy_file(
         }
     }
 
-    copier.check_evictions()?;
-    let skipped = copier.skipped().clone();
-    Ok(ImportedFile { keys, skipped })
+    Ok(ImportedFile {
+        keys,
+        evicted_keys: copier.take_evictions(),
+        skipped: copier.skipped().clone(),
+    })
 }
 
 /// The copier of a source whose stream has ended; `None` if it was cancelled.

@@ -7,6 +7,7 @@
 //! - `origin`: the file or the servers that the arguments of both name
 //! - `source`: a primary that an import follows
 //! - `verify`: compares the keys at the end of an import
+//! - `pages`: compares a large list or hash
 //! - `export`: `larder export`, one file of a whole cluster
 
 mod directories;
@@ -14,6 +15,7 @@ pub(crate) mod estimate;
 pub(crate) mod export;
 mod import;
 mod origin;
+mod pages;
 mod source;
 mod verify;
 
@@ -86,7 +88,7 @@ impl Import {
     /// A source is invalid.
     pub(crate) fn new(args: ImportArgs, config: &Config) -> anyhow::Result<Self> {
         let sources = &args.sources;
-        let input = if sources.iter().all(|source| Path::new(source).is_dir()) {
+        let input = if sources.iter().any(|source| Path::new(source).is_dir()) {
             Directories::open(sources, &config.dbfilename.0).map(Input::Directories)
         } else {
             Origin::parse(sources, args.source_cacert.as_ref(), config).map(Input::Keys)

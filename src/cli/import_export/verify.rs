@@ -4,9 +4,10 @@
 
 use std::sync::atomic::Ordering;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
+use super::pages::CopiedKey;
 use super::source::Source;
 use larder_base::clock::Clock;
 use larder_persistence::redis::replicaof::copier::Copier;
@@ -17,17 +18,20 @@ use larder_persistence::redis::replicaof::network::NetworkTarget;
 use larder_persistence::redis::replicaof::source::ReplicationLink;
 use larder_persistence::redis::replicaof::target::{ImportTarget, Request};
 use larder_rdb::item::Item;
-use larder_rdb::value_dump;
+use larder_rdb::{expansion, value_dump};
 use larder_redis_client::connection::{fields_of, text_of};
 use larder_resp::args::OwnedArgs;
 use larder_store::value::digest::{StepwiseDigest, of_value};
-use larder_store::value::{Thresholds, ValueRef, rdb};
+use larder_store::value::rdb::{self, kind};
+use larder_store::value::{Thresholds, ValueRef};
 
 /// Keys and fields that expire within this time count as expired, because the servers are not read
 /// at the same moment.
 const EXPIRING_MS: u64 = 2_000;
 /// Keys that are read together. Each may be large.
 const KEYS_PER_STEP: usize = 128;
+/// A list or hash with more plain bytes is compared in pages.
+const WHOLE_BYTES_MAX: usize = 256 * 1024;
 const DIGEST_SEED: u64 = 1;
 
 /// The result of a comparison that has found no difference.
@@ -127,6 +131,18 @@ fn digest_of(value: &[u8], now_ms: u64) -> Result<Option<u64>, rdb::MalformedVal
     })
 }
 
+fn needs_pages(value: &[u8]) -> bool {
+    value.first().copied().is_some_and(kind::is_list_or_hash)
+        && value.len() + expansion::of_value(value) > WHOLE_BYTES_MAX
+}
+
+fn difference(key: &[u8]) -> anyhow::Error {
+    let name = key.escape_ascii();
+    anyhow!(
+        "the key '{name}' differs between source and target: did a client write to one of them?"
+    )
+}
+
 impl Comparison<'_> {
     /// Whether the time is over. Even without time, the first step runs.
     fn is_late(&self) -> bool {
@@ -180,7 +196,7 @@ impl Comparison<'_> {
     /// Returns whether the time has sufficed for all keys.
     fn compare_snapshot(&mut self, mut link: ReplicationLink<'_>) -> anyhow::Result<bool> {
         let mut is_complete = true;
-        let visited = link.read_snapshot(|batch| {
+        let visited = link.read_snapshot(false, |batch| {
             let mut originals = Vec::new();
             for item in batch.items() {
                 if let (db, Item::Key(key)) = item?
@@ -213,9 +229,16 @@ impl Comparison<'_> {
     }
 
     fn compare_keys(&mut self, originals: &[(DbKey, FetchedValue)]) -> anyhow::Result<()> {
+        let (large, originals): (Vec<_>, Vec<_>) = originals
+            .iter()
+            .partition(|(_, original)| needs_pages(&original.value));
+        for ((db, key), original) in large {
+            self.compare_in_pages(*db, key, original)?;
+        }
+
         let spread = self.copier.target().spread();
         let mut requests = Vec::new();
-        for ((db, key), _) in originals {
+        for ((db, key), _) in &originals {
             let db = self.copier.target_db(*db).unwrap_or(0);
             requests.extend(
                 VALUE_COMMANDS.map(|name| Request::for_key(spread, db, &[name.as_bytes(), key])),
@@ -245,13 +268,43 @@ impl Comparison<'_> {
             };
 
             if !has_expired && !copy.is_some_and(is_equal) {
-                let name = key.escape_ascii();
-                bail!(
-                    "the key '{name}' differs between source and target: did a client write to one of them?"
-                );
+                return Err(difference(key));
             }
             self.equal_keys += 1;
         }
+        Ok(())
+    }
+
+    fn compare_in_pages(
+        &mut self,
+        db: u64,
+        key: &[u8],
+        original: &FetchedValue,
+    ) -> anyhow::Result<()> {
+        let Ok((value, _)) = value_dump::read_body(&original.value, &Thresholds::default()) else {
+            return Ok(());
+        };
+        let mut copy = CopiedKey {
+            db: self.copier.target_db(db).unwrap_or(0),
+            target: self.copier.target(),
+            key,
+        };
+
+        let horizon_ms = || self.clock.wall_ms() + EXPIRING_MS;
+        let has_same_elements = match value.as_ref() {
+            ValueRef::List(list) => copy.equals_list(list)?,
+            ValueRef::Hash(hash) => copy.equals_hash(hash, horizon_ms)?,
+            _ => false,
+        };
+        let is_equal = has_same_elements && copy.expires()? == original.expires_at_ms.is_some();
+        let has_expired = original
+            .expires_at_ms
+            .is_some_and(|at_ms| at_ms <= horizon_ms());
+        if !is_equal && !has_expired {
+            return Err(difference(key));
+        }
+
+        self.equal_keys += 1;
         Ok(())
     }
 }

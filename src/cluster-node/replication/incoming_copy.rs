@@ -106,7 +106,9 @@ impl IncomingCopy {
         let mut rest = records;
         while !rest.is_empty() {
             // Values that arrive plain may fit only after a training. That takes about 0.2 s.
-            while self.hub.keyspace.awaits_training(PART_BYTES) {
+            while self.incoming.awaits_training(&self.hub.keyspace)
+                || self.hub.keyspace.awaits_training(PART_BYTES)
+            {
                 sleep(TRAINING_CHECK).await;
             }
             wait_for_shards(&self.hub.keyspace, self.shards).await;

@@ -2,6 +2,9 @@
 //!
 //! RESTORE checks all options before it looks up the key, and the payload before it changes the
 //! key. Payloads are untrusted: [`value_dump`] validates them completely.
+//!
+//! With the option PART, the payload has some elements of a large collection. They are
+//! [staged](larder_store::staging), and the last part stores the key.
 
 use crate::core::context::Cx;
 use crate::core::options::Options;
@@ -11,6 +14,7 @@ use crate::core::spec::flags::{ASKING, DENYOOM, Flags, READONLY, WRITE};
 use crate::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
 use crate::core::spec::{CommandGroup, Spec, SpecBuilder};
 use crate::data::growth;
+use crate::data::parse::parse_choice;
 use crate::dispatch::locks;
 use larder_base::num::parse_i64;
 use larder_hub::pubsub::keyspace_events::EventClass;
@@ -19,12 +23,14 @@ use larder_rdb::value_dump::{self, InvalidDump};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
+use larder_store::compression::elements::arrival::ArrivingKey;
 use larder_store::db::Found;
 use larder_store::db::put::NewValue;
 use larder_store::entry::Metadata;
 use larder_store::entry_table::ValueBuffer;
 use larder_store::key::Key;
 use larder_store::snapshot::records::put_attributes;
+use larder_store::staging::{CollectionPart, PartError, PartNumber};
 use larder_store::string_attributes::Attributes;
 use larder_store::value::Value;
 
@@ -66,6 +72,15 @@ const RESTORE_ARGS: &[Arg] = &[
         .token("FREQ")
         .optional()
         .since("5.0.0"),
+    Arg::block("part", PART_ARGS).token("PART").optional(),
+];
+const PART_ARGS: &[Arg] = &[
+    Arg::integer("transfer-id"),
+    Arg::integer("index"),
+    Arg::one_of(
+        "end",
+        &[Arg::flag("more", "MORE"), Arg::flag("last", "LAST")],
+    ),
 ];
 
 const fn restore_spec(name: &'static str, flags: Flags, since: &'static str) -> SpecBuilder {
@@ -101,6 +116,8 @@ struct RestoreOptions {
     absolute: bool,
     idle_seconds: Option<i64>,
     freq: Option<i64>,
+    /// The id of a transfer, and the place of the payload in it.
+    part: Option<(i64, PartNumber)>,
 }
 
 impl RestoreOptions {
@@ -126,6 +143,13 @@ impl RestoreOptions {
                         ));
                     }
                     options.freq = Some(freq);
+                }
+                b"part" => {
+                    let transfer = words.integer()?;
+                    let index = u64::try_from(words.integer()?).map_err(|_| Error::OutOfRange)?;
+                    let is_last = parse_choice(words.value()?, &[("more", false), ("last", true)])
+                        .ok_or(Error::Syntax)?;
+                    options.part = Some((transfer, PartNumber { index, is_last }));
                 }
                 _ => return Err(Error::Syntax),
             }
@@ -178,7 +202,20 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
     let clocks = cx.session.link().and_then(|link| link.clocks);
     let offset_ms = clocks.map_or(0, |clocks| clocks.offset_ms(cx.now_ms));
-    let (value, attributes) = decode(cx, &args[3], offset_ms)?;
+    let (mut value, attributes) = decode(cx, &args[3], offset_ms)?;
+
+    if let Some((transfer, number)) = options.part {
+        let part = CollectionPart {
+            transfer,
+            number,
+            elements: value,
+        };
+        let Some(whole) = stage(cx, key.bytes, part)? else {
+            cx.reply.ok();
+            return Ok(());
+        };
+        value = whole;
+    }
 
     // `make_room` may have released the locks, so the key is looked up again.
     let found = find_replaced(cx, &key, options)?;
@@ -222,6 +259,41 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Adds a part to the earlier ones. Returns the whole collection after the last.
+fn stage(cx: &mut Cx<'_>, name: &[u8], part: CollectionPart) -> Result<Option<Value>, Error> {
+    const OUT_OF_SEQUENCE: Error = Error::Fixed(
+        "ERR the part before this one is missing, as after a failover or a pause of 30 seconds; send all parts again",
+    );
+    if cx.data.keeps_locks {
+        return Err(Error::Fixed(
+            "ERR PART is not allowed in a transaction or script",
+        ));
+    }
+
+    let hub = cx.hub;
+    let staging = &hub.staging;
+    let key = ArrivingKey {
+        keyspace: &hub.keyspace,
+        db: cx.session.db,
+        name,
+    };
+    let transfer = part.transfer;
+    let is_last = part.number.is_last;
+    let thresholds = cx.thresholds();
+    let now_ms = cx.now_ms;
+
+    // The command may be retried from here, which does no harm to a staged part.
+    locks::without_locks(cx, || staging.add(key, part, &thresholds, now_ms))?.map_err(
+        |refused| match refused {
+            PartError::OutOfSequence => OUT_OF_SEQUENCE,
+            PartError::OutOfMemory => Error::OutOfMemory,
+        },
+    )?;
+    is_last
+        .then(|| staging.take(key, transfer).ok_or(OUT_OF_SEQUENCE))
+        .transpose()
+}
+
 /// Returns the entry that RESTORE replaces.
 ///
 /// # Errors
@@ -259,6 +331,6 @@ fn decode<'a>(
     };
     value.map_err(|refused| match refused {
         InvalidDump::Footer => Error::Fixed("ERR DUMP payload version or checksum are wrong"),
-        InvalidDump::Malformed => Error::Fixed("ERR Bad data format"),
+        InvalidDump::Malformed => Error::Fixed(value_dump::MALFORMED_ERROR),
     })
 }

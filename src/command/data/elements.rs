@@ -54,7 +54,11 @@ pub(crate) fn write_element(reply: &mut Reply, element: Element<'_>) {
     match element {
         Element::Bytes(bytes) => reply.bulk(bytes),
         Element::Int(value) => reply.bulk_integer(value),
-        Element::Compressed(compressed) => compressed.with_plain(|plain| reply.bulk(plain)),
+        // A reply that is only measured, or that has no room, expands nothing.
+        Element::Compressed(compressed) => reply.bulk_with(element.len(), |out| {
+            compressed.expand_into(out);
+            true
+        }),
     }
 }
 

@@ -314,6 +314,8 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         .find(&from)
         .map_or(0, |found| cx.data.db(&from).entry_bytes(found));
     if source_bytes > growth::room_bytes(cx) {
+        // The use makes other keys the first victims.
+        cx.data.find_and_use(&from);
         growth::evict_for(cx, &to, source_bytes)?;
     }
 

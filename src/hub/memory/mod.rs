@@ -26,6 +26,7 @@ impl Hub {
         self.keyspace
             .tick_curve(self.stats.reads(), now.as_millis());
         self.keyspace.tick_compression(now.as_millis());
+        self.staging.drop_abandoned(now.as_millis());
 
         let memory = &self.clients.memory;
         let share_bytes = config.shared_limit_bytes();

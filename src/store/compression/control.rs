@@ -135,12 +135,29 @@ impl Keyspace {
 
     /// Whether the schedule has a training now, which has not ended yet. This starts it. The caller
     /// must hold no lock.
-    pub fn awaits_scheduled_training(self: &Arc<Self>) -> bool {
+    fn awaits_scheduled_training(self: &Arc<Self>) -> bool {
         let state = self.compression.state.lock();
         let is_due =
             self.may_train(&state) && state.schedule.is_due(self.counted_bytes(), state.now_ms);
         drop(state);
         is_due && self.start_training()
+    }
+
+    /// Whether a write that is about to be refused must wait for a training. This starts it. The
+    /// caller must hold no lock.
+    pub fn awaits_training_before_refusal(self: &Arc<Self>) -> bool {
+        let state = self.compression.state.lock();
+        let is_needed = self.may_train(&state) && self.has_unsampled(&state);
+        drop(state);
+        is_needed && self.start_training() || self.awaits_scheduled_training()
+    }
+
+    /// Whether the last training has missed many of the values. Refused writes bring no further
+    /// one.
+    fn has_unsampled(&self, state: &SharedState) -> bool {
+        let used_bytes = self.counted_bytes();
+        let plain_bytes = used_bytes + state.totals.saved_bytes() as u64;
+        state.schedule.has_unsampled(plain_bytes, used_bytes)
     }
 
     /// Whether a write of `wanted_bytes` must be retried later, because it would evict keys that a
@@ -201,7 +218,9 @@ impl Keyspace {
         }
 
         let state = compression.state.lock();
-        let is_needed = self.may_train(&state) && state.schedule.is_needed(self.counted_bytes());
+        let is_needed = self.may_train(&state)
+            && (state.schedule.is_needed(self.counted_bytes())
+                || !self.evicts_any_key() && self.has_unsampled(&state));
         // `is_evicting` stays set for as long as the cache is full. So it is not set if a shard was
         // locked and could not be checked (`None`): a script there may be editing hashes that a
         // sweep would compress. It is not set either if a sweep has begun since the first check.
@@ -257,20 +276,32 @@ impl Keyspace {
         spawned.is_ok()
     }
 
-    /// Trains the first dictionary on a collection that is not stored yet. The caller must hold no
-    /// lock.
+    /// Trains a dictionary on the store together with a collection that is not in it yet. The
+    /// caller must hold no lock.
     pub(super) fn train_on(&self, collection: &dyn Compressible) {
+        let sample = self.sample_of(collection);
         let _turn = self.compression.turn.lock();
-        let state = self.compression.state.lock();
-        let is_needed =
-            matches!(state.mode, Mode::Auto | Mode::Yes) && state.setting.encoder.is_none();
-        drop(state);
-        if is_needed {
-            let bytes = training_bytes(self.limit_bytes());
-            self.train_with(|seed| {
-                Sample::of_collection(collection, bytes, &mut Rng::seeded(seed))
-            });
-        }
+        self.train_with_store(sample);
+    }
+
+    /// As [`Self::train_on`], in the background. Returns false if the thread cannot start.
+    pub(super) fn start_training_on(self: &Arc<Self>, collection: &dyn Compressible) -> bool {
+        let sample = self.sample_of(collection);
+        self.start_trainer(|keyspace| keyspace.train_with_store(sample))
+    }
+
+    fn sample_of(&self, collection: &dyn Compressible) -> Sample {
+        let rng = &mut Rng::seeded(collection.element_count() as u64);
+        Sample::of_collection(collection, training_bytes(self.limit_bytes()), rng)
+    }
+
+    /// The store adds a whole sample of its own. Two halves would give a poor dictionary if it is
+    /// empty.
+    fn train_with_store(&self, sample: Sample) {
+        let bytes = training_bytes(self.limit_bytes());
+        self.train_with(|seed| {
+            sample.with_store(self, bytes, SAMPLE_LOCK_WAIT, &mut Rng::seeded(seed))
+        });
     }
 
     /// Trains a dictionary on the store. The caller must have the turn, and no other lock.
@@ -352,6 +383,8 @@ impl Keyspace {
         }
         let now_ms = state.now_ms;
         state.schedule.finish(outcome, now_ms);
+        let plain_bytes = sampled_bytes + state.totals.saved_bytes() as u64;
+        state.schedule.set_sampled_bytes(plain_bytes);
         if outcome == Outcome::TooFewValues {
             state.schedule.retry_after_growth(sampled_bytes);
         }

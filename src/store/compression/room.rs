@@ -52,13 +52,6 @@ impl Keyspace {
         budget.is_nearly_full() || self.fills_pinned_share(budget.allowance() as usize)
     }
 
-    /// Whether the data would be in the last eighth of the limit with `bytes` more.
-    pub(super) fn would_be_nearly_full(&self, bytes: usize) -> bool {
-        let mut budget = self.ledger.budget();
-        budget.data += bytes as i64;
-        budget.is_nearly_full()
-    }
-
     /// Begins compression in a shard that a transaction or script keeps locked, if its writes have
     /// made the room short.
     pub fn compress_if_short(&self, number: usize, shard: &mut Shard) {

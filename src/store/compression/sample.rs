@@ -121,6 +121,21 @@ impl Sample {
         wait: Duration,
         rng: &mut Rng,
     ) -> Self {
+        let empty = Self {
+            training: Values::with_capacity(training_bytes + BYTES_PER_STEP + VALUE_BYTES_MAX),
+            ..Self::default()
+        };
+        empty.with_store(keyspace, training_bytes, wait, rng)
+    }
+
+    /// As [`Self::draw`], in addition to the values that this sample has.
+    pub(super) fn with_store(
+        mut self,
+        keyspace: &Keyspace,
+        training_bytes: usize,
+        wait: Duration,
+        rng: &mut Rng,
+    ) -> Self {
         let mut repeated_waits = 0;
         let mut lock = |shard: usize| loop {
             let guard = keyspace.try_lock_for(shard, wait);
@@ -151,14 +166,12 @@ impl Sample {
             }
         }
 
-        let mut sample = Self {
-            training: Values::with_capacity(training_bytes + BYTES_PER_STEP + VALUE_BYTES_MAX),
-            entries: parts.iter().map(|part| part.entries).sum(),
-            ..Self::default()
-        };
+        let entries: u64 = parts.iter().map(|part| part.entries).sum();
+        let end_bytes = self.training.bytes().len() + training_bytes;
+        self.entries += entries;
 
-        for _ in 0..STEPS_MAX.min(sample.entries as usize) {
-            if parts.is_empty() || sample.training.bytes().len() >= training_bytes {
+        for _ in 0..STEPS_MAX.min(entries as usize) {
+            if parts.is_empty() || self.training.bytes().len() >= end_bytes {
                 break;
             }
 
@@ -173,14 +186,14 @@ impl Sample {
             };
             if let Some(key) = part.collection {
                 if let Some(collection) = large_collection(db, key) {
-                    sample.draw_from(collection, DrawnKey::new(part.db, key), rng);
+                    self.draw_from(collection, DrawnKey::new(part.db, key), rng);
                 }
             } else {
-                sample.draw_step(db, part.db, rng);
+                self.draw_step(db, part.db, rng);
             }
         }
 
-        sample
+        self
     }
 
     /// As [`Self::draw`], from the elements of one collection.

@@ -84,6 +84,8 @@ pub(super) struct Schedule {
     false_drifts: u32,
     /// The used memory above which a training that had too few values is repeated.
     retry_bytes: Option<u64>,
+    /// The plain size of the data at the last training; `None` if that has failed.
+    sampled_bytes: Option<u64>,
 }
 
 impl Schedule {
@@ -106,6 +108,18 @@ impl Schedule {
             || self.has_drifted
             || self.has_grown(used_bytes)
             || self.has_follow_up && self.written.stored_bytes > used_bytes / 2
+    }
+
+    /// Notes the plain size of the data that the last training has seen.
+    pub(super) fn set_sampled_bytes(&mut self, plain_bytes: u64) {
+        self.sampled_bytes = Some(plain_bytes);
+    }
+
+    /// Whether that size has changed by a window since. This also shows values that the
+    /// dictionary cannot shrink at all, of which few are tried and counted.
+    pub(super) fn has_unsampled(&self, plain_bytes: u64, used_bytes: u64) -> bool {
+        self.sampled_bytes
+            .is_some_and(|sampled| plain_bytes.abs_diff(sampled) > used_bytes / WINDOWS)
     }
 
     fn has_grown(&self, used_bytes: u64) -> bool {
@@ -148,6 +162,7 @@ impl Schedule {
     pub(super) fn resume(&mut self, now_ms: u64) {
         *self = Self {
             trained_ms: Some(now_ms),
+            sampled_bytes: Some(0),
             ..Self::default()
         };
     }

@@ -88,7 +88,7 @@ pub struct Keyspace {
     shard_maps: [ShardMap; DATABASES_MAX],
     spread_map: ShardMap,
     pub(super) shards: Box<[SharedShard]>,
-    pub ledger: Ledger,
+    pub ledger: Arc<Ledger>,
     /// Highest memory usage at any maintenance tick.
     peak: AtomicU64,
     pub(super) policy: Mutex<Policy>,
@@ -175,7 +175,7 @@ impl Keyspace {
             spread_map: shard_map.clone(),
             shard_maps: std::array::from_fn(|db| shard_map.of_database(db)),
             shards,
-            ledger: Ledger::new(REUSABLE_MIN_BYTES * shard_map.hash_shards()),
+            ledger: Arc::new(Ledger::new(REUSABLE_MIN_BYTES * shard_map.hash_shards())),
             peak: AtomicU64::new(0),
             policy: Mutex::new(policy),
             evicts: AtomicBool::new(policy != Policy::NoEviction),

@@ -117,6 +117,19 @@ impl Changeset {
         self.segments.iter().map(shared).sum()
     }
 
+    /// The bytes by which its large collections grow for a replica that has this dictionary.
+    pub fn expansion_bytes(&self, dictionary: Option<DictionaryName>) -> usize {
+        let growth = |segment: &Segment| match segment {
+            Segment::LongEntry(_, entry)
+                if entry.has_stored_elements() && entry.needs_expansion(dictionary) =>
+            {
+                entry.saved_bytes()
+            }
+            _ => 0,
+        };
+        self.segments.iter().map(growth).sum()
+    }
+
     /// A changeset with only the changes of the slots that `is_kept` accepts.
     pub(super) fn filtered(&self, is_kept: impl Fn(LocalSlot) -> bool) -> Self {
         let filter = |segment: &Segment| match segment {

@@ -1,8 +1,10 @@
 //! Encoding of entries as records: whole, in parts, or by their changed elements.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
-use crate::compression::DictionaryName;
+use crate::compression::{Dictionary, DictionaryName};
 use crate::entry::{self, EntryKind};
 use crate::entry_table::EntryTable;
 use crate::eviction::state::EvictionState;
@@ -123,7 +125,7 @@ impl EntryEncoder<'_> {
             SharedEntry::compressed(header, &value.detached(), content)
         } else {
             let value = self.table.object_value(handle);
-            SharedEntry::plain(header, value.expect("all other entries are sent verbatim"))
+            SharedEntry::stored(header, value.expect("all other entries are sent verbatim"))
         };
 
         let bytes = entry.bytes();
@@ -203,12 +205,15 @@ impl EntryEncoder<'_> {
             .and_then(|handle| self.entry_meta(handle, now_ms));
 
         let mut part = Vec::new();
+        let mut dictionary = None;
         let is_first = from.is_none();
         let encode = |value: &mut Value| {
             // A collection that has shrunk since its first part is completed in parts all the same.
             let is_in_parts = !is_first && value.packed().is_none() || rdb::needs_parts(value);
             if is_in_parts {
-                Some(rdb::encode_part(value, from, &mut part))
+                dictionary = Dictionary::of_elements(value);
+                let dialect = Dictionary::dialect(dictionary.as_deref());
+                Some(rdb::encode_part(value, dialect, from, &mut part))
             } else {
                 None
             }
@@ -223,7 +228,12 @@ impl EntryEncoder<'_> {
             is_first,
             is_last: next.is_none(),
         };
-        out.push_shared(elements_of(key, EntryMeta { body, ..meta }, part));
+        out.push_shared(elements_of(
+            key,
+            EntryMeta { body, ..meta },
+            part,
+            dictionary,
+        ));
         next
     }
 
@@ -297,8 +307,14 @@ impl EntryEncoder<'_> {
         }
 
         let mut changes = Vec::new();
-        self.with_object(key, now_ms, |value| {
-            rdb::encode_delta(value, tracker, &mut changes)
+        let dictionary = self.with_object(key, now_ms, |value| {
+            // The copy of a list consists of edits. Those of the log are short, and mostly plain.
+            let copies_list =
+                matches!(value, Value::List(_)) && value.tracker(Tracker::Log) != Some(tracker);
+            let dictionary = Dictionary::of_elements(value).filter(|_| copies_list);
+            let dialect = Dictionary::dialect(dictionary.as_deref());
+            rdb::encode_delta(value, tracker, dialect, &mut changes);
+            dictionary
         })?;
 
         let handle = self.table.peek_unexpired(key, now_ms)?;
@@ -308,7 +324,7 @@ impl EntryEncoder<'_> {
             ..meta
         };
         let bytes = changes.len();
-        out.push_shared(elements_of(key, meta, changes));
+        out.push_shared(elements_of(key, meta, changes, dictionary));
 
         // Encoding may have ended the tracking.
         let left = self.changed_elements(key, tracker, now_ms)?;
@@ -333,12 +349,17 @@ impl EntryEncoder<'_> {
 }
 
 /// An entry with some elements of a collection.
-fn elements_of(key: &Key<'_>, meta: EntryMeta, elements: Vec<u8>) -> SharedEntry {
+fn elements_of(
+    key: &Key<'_>,
+    meta: EntryMeta,
+    elements: Vec<u8>,
+    dictionary: Option<Arc<Dictionary>>,
+) -> SharedEntry {
     let header = EntryHeader {
         key: key.bytes,
         slot: key.slot,
         meta,
         attributes: Attributes::default(),
     };
-    SharedEntry::new(header, elements.into())
+    SharedEntry::of_elements(header, elements, dictionary)
 }

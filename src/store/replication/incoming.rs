@@ -32,7 +32,7 @@ use crate::replication::send_buffer::SLICE_BYTES;
 use crate::replication::slots::PURGED_PER_STEP;
 use crate::shard::ONLY_DB;
 use crate::string_attributes::{Attributes, AttributesBuf, Freshness};
-use crate::value::rdb::{self, CollectionDelta};
+use crate::value::rdb::{self, CollectionDelta, KnownDictionaries};
 use crate::value::{Thresholds, Value};
 use larder_base::slot::Slot;
 
@@ -122,6 +122,8 @@ struct PartialCollection {
     key: Box<[u8]>,
     value: Value,
     arrival: Arrival,
+    /// The memory of the outdated value, which the ledger has already, and which this one frees.
+    replaced_bytes: usize,
     /// It has its last part, but its shard was locked.
     is_complete: bool,
 }
@@ -580,15 +582,40 @@ impl IncomingSlots {
             .partial_collection
             .take()
             .filter(|partial| !is_first && *partial.key == *key.bytes);
+        let append = |whole| {
+            rdb::append_part(whole, part, self.dictionaries(), self.clock_offset_ms)
+                .ok_or(RecordError::Unknown)
+        };
         let mut partial = match earlier {
             None if !is_first => return Err(ApplyError::OutOfSequence),
+            None => {
+                let Some(mut shard) = self.lock_hidden(keyspace, key.slot)? else {
+                    return Ok(false);
+                };
+                let db = shard.db(ONLY_DB);
+                let replaced_bytes = db.peek(key).map_or(0, |found| db.entry_bytes(found));
+                drop(shard);
+
+                PartialCollection {
+                    key: key.bytes.into(),
+                    value: append(None)?,
+                    arrival: Arrival::new(keyspace),
+                    replaced_bytes,
+                    is_complete: false,
+                }
+            }
             Some(partial) if partial.is_complete => partial,
-            earlier => self.grow_collection(keyspace, key, earlier, part)?,
+            Some(partial) => PartialCollection {
+                value: append(Some(partial.value))?,
+                ..partial
+            },
         };
+        self.follow_growth(keyspace, key, &mut partial)?;
         partial.is_complete = is_last;
 
         if is_last && let Some(mut shard) = self.lock_hidden(keyspace, key.slot)? {
             self.entries += 1;
+            drop(partial.arrival);
             HiddenKey::new(shard.db(ONLY_DB), key)?
                 .put(non_empty_collection(meta, partial.value), now_ms)?;
             self.release(shard);
@@ -598,40 +625,40 @@ impl IncomingSlots {
         Ok(!is_last)
     }
 
-    /// Adds a part to the earlier ones of a collection, and makes room for all of them.
-    fn grow_collection(
+    /// Compresses the new elements of an incomplete collection, counts them, and makes room.
+    fn follow_growth(
         &self,
         keyspace: &Keyspace,
         key: &Key<'_>,
-        earlier: Option<PartialCollection>,
-        part: &[u8],
-    ) -> Result<PartialCollection, ApplyError> {
-        let (earlier, arrival) = earlier
-            .map(|partial| (partial.value, partial.arrival))
-            .unzip();
-        let value = rdb::append_part(earlier, part, &Thresholds::default(), self.clock_offset_ms);
-        let mut partial = PartialCollection {
-            key: key.bytes.into(),
-            value: value.ok_or(RecordError::Unknown)?,
-            arrival: arrival.unwrap_or_default(),
-            is_complete: false,
-        };
+        partial: &mut PartialCollection,
+    ) -> Result<(), OutOfMemory> {
         if let Some(collection) = partial.value.compressible_mut() {
             let arriving = ArrivingKey {
                 keyspace,
                 db: ONLY_DB,
                 name: key.bytes,
             };
-            partial.arrival.follow(arriving, collection);
+            partial.arrival.convert(arriving, collection);
         }
 
-        // Memory of an incomplete collection is counted nowhere else.
-        self.make_room(
-            keyspace,
-            key.shard,
-            key.bytes.len() + partial.value.heap_bytes() + ENTRY_OVERHEAD_BYTES,
-        )?;
-        Ok(partial)
+        let bytes = key.bytes.len() + partial.value.heap_bytes() + ENTRY_OVERHEAD_BYTES;
+        let grown_bytes = partial
+            .arrival
+            .claim(bytes.saturating_sub(partial.replaced_bytes));
+        self.make_room(keyspace, key.shard, grown_bytes)
+    }
+
+    /// Whether the next records should wait for a dictionary that suits the collection under way.
+    /// This starts its training. The caller must hold no lock.
+    pub fn awaits_training(&mut self, keyspace: &Arc<Keyspace>) -> bool {
+        self.partial_collection.as_mut().is_some_and(|partial| {
+            let collection = partial.value.compressible_mut();
+            collection.is_some_and(|it| partial.arrival.awaits_training(keyspace, &partial.key, it))
+        })
+    }
+
+    fn dictionaries(&self) -> KnownDictionaries<'_> {
+        self.dictionary.as_ref().map(|dictionary| dictionary as _)
     }
 
     /// Drops the parts of a key that now arrives whole.
@@ -659,7 +686,7 @@ impl IncomingSlots {
         let changes = CollectionDelta::decode(changes).map_err(|_| RecordError::Unknown)?;
         let apply = |incoming: &Self, value: &mut Value| {
             changes
-                .apply(value, incoming.clock_offset_ms)
+                .apply(value, incoming.dictionaries(), incoming.clock_offset_ms)
                 .map_err(|_| RecordError::Unknown)
         };
 
@@ -670,6 +697,7 @@ impl IncomingSlots {
             if !apply(self, &mut partial.value)? {
                 return Err(ApplyError::OutOfSequence);
             }
+            self.follow_growth(keyspace, key, &mut partial)?;
             self.partial_collection = Some(partial);
             return Ok(true);
         }
@@ -872,7 +900,9 @@ impl IncomingSlots {
                 return value.map(NewValue::Compressed).ok_or(RecordError::Unknown);
             }
             BodyKind::Packed(encoding) => Value::checked(encoding, bytes),
-            BodyKind::Encoded => Value::decode(bytes),
+            BodyKind::Encoded => {
+                rdb::decode_stored(bytes, &Thresholds::default(), self.dictionaries()).ok()
+            }
             // Unreachable: parts are assembled first.
             BodyKind::PartOf { .. } | BodyKind::DeltaOf => None,
         };

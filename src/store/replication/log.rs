@@ -302,9 +302,10 @@ impl ReplicationLog {
                 Piece::Records(record) => {
                     put_frame(slot, &mut self.records, |out| out.extend(record))
                 }
-                // The stored bytes in frames must all have the changeset's dictionary.
+                // The stored bytes in frames are whole values with the changeset's dictionary.
                 Piece::Shared(entry, _)
                     if entry.bytes() <= SLICE_BYTES
+                        && !entry.has_stored_elements()
                         && !entry.needs_expansion(self.dictionary_name()) =>
                 {
                     put_frame(slot, &mut self.records, |out| {

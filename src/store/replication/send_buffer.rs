@@ -14,7 +14,7 @@ use crate::compression::{DetachedValue, Dictionary, DictionaryName};
 use crate::entry::Queue;
 use crate::replication::record::{BodyKind, EntryMeta, PART_BYTES, Record};
 use crate::string_attributes::{Attributes, AttributesBuf};
-use crate::value::Value;
+use crate::value::{Value, rdb};
 use larder_base::slot::Slot;
 
 /// A longer entry leaves in parts of this length. Each buffer on their way then stays in the
@@ -53,8 +53,10 @@ pub(crate) struct SharedEntry {
     key_bytes: usize,
     /// The value, or the content of a compressed one.
     rest: Bytes,
-    /// That of a compressed value.
+    /// That of a compressed value, or of compressed elements.
     dictionary: Option<Arc<Dictionary>>,
+    /// The bytes that the plain form would have in addition. They are known for whole values only.
+    saved_bytes: usize,
 }
 
 /// All of an entry but its value.
@@ -77,11 +79,41 @@ impl SharedEntry {
             key_bytes: header.key.len(),
             rest: value,
             dictionary: None,
+            saved_bytes: 0,
+        }
+    }
+
+    /// An entry with encoded elements, which may be compressed with a dictionary.
+    pub(crate) fn of_elements(
+        header: EntryHeader<'_>,
+        elements: Vec<u8>,
+        dictionary: Option<Arc<Dictionary>>,
+    ) -> Self {
+        Self {
+            dictionary,
+            ..Self::new(header, elements.into())
+        }
+    }
+
+    /// An entry with a whole value. The elements of a large collection stay compressed.
+    pub(crate) fn stored(mut header: EntryHeader<'_>, value: &Value) -> Self {
+        let dictionary = Dictionary::of_elements(value);
+        if dictionary.is_none() || !rdb::needs_parts(value) {
+            return Self::plain(header, value);
+        }
+
+        let mut elements = Vec::with_capacity(value.heap_bytes());
+        let dialect = Dictionary::dialect(dictionary.as_deref());
+        rdb::encode(value.as_ref(), dialect, &mut elements);
+        header.meta.body = BodyKind::Encoded;
+        Self {
+            saved_bytes: value.plain_bytes().saturating_sub(elements.len()),
+            ..Self::of_elements(header, elements, dictionary)
         }
     }
 
     /// An entry with a whole plain value.
-    pub(crate) fn plain(mut header: EntryHeader<'_>, value: &Value) -> Self {
+    fn plain(mut header: EntryHeader<'_>, value: &Value) -> Self {
         let bytes;
         (header.meta.body, bytes) = match (value, value.packed()) {
             (Value::Str(value), _) => (BodyKind::String, value.clone()),
@@ -101,6 +133,7 @@ impl SharedEntry {
         Self {
             start: [header.key, &value.head.encode()].concat().into(),
             dictionary: Some(Arc::clone(value.dictionary)),
+            saved_bytes: value.head.plain_bytes.saturating_sub(content.len()),
             ..Self::new(header, content)
         }
     }
@@ -132,13 +165,9 @@ impl SharedEntry {
         Self::new(header, Bytes::new())
     }
 
-    fn compressed_value(&self) -> Option<DetachedValue<'_>> {
-        let dictionary = self.dictionary.as_ref()?;
-        Some(DetachedValue {
-            head: Head::decode(&self.start[self.key_bytes..]).0,
-            content: &self.rest,
-            dictionary,
-        })
+    /// Whether it has compressed elements.
+    pub(crate) fn has_stored_elements(&self) -> bool {
+        self.dictionary.is_some() && self.meta.body != BodyKind::Compressed
     }
 
     /// Whether a receiver that takes the stored bytes of this dictionary needs the entry expanded.
@@ -149,14 +178,29 @@ impl SharedEntry {
 
     /// The entry for a receiver that [needs](Self::needs_expansion) its plain form; else `None`.
     pub(crate) fn expanded_for(&self, taken: Option<DictionaryName>) -> Option<Self> {
-        let value = self
-            .compressed_value()
+        let dictionary = self
+            .dictionary
+            .as_ref()
             .filter(|_| self.needs_expansion(taken))?;
         let header = EntryHeader {
             key: &self.start[..self.key_bytes],
             slot: self.slot,
             meta: self.meta,
             attributes: self.attributes.as_attributes(),
+        };
+
+        if self.has_stored_elements() {
+            let plain = rdb::expand(&self.rest, Some(dictionary));
+            return Some(match plain {
+                Ok(plain) => Self::new(header, plain.into()),
+                Err(_) => Self::expired(header.key, header.slot),
+            });
+        }
+
+        let value = DetachedValue {
+            head: Head::decode(&self.start[self.key_bytes..]).0,
+            content: &self.rest,
+            dictionary,
         };
         Some(Self::expanded(header, &value))
     }
@@ -166,12 +210,8 @@ impl SharedEntry {
         self.start.len() + self.rest.len()
     }
 
-    /// The bytes that the plain form would have in addition.
     pub(crate) fn saved_bytes(&self) -> usize {
-        let plain_bytes = self
-            .compressed_value()
-            .map_or(0, |value| value.head.plain_bytes);
-        plain_bytes.saturating_sub(self.rest.len())
+        self.saved_bytes
     }
 
     /// The bytes that the store has allocated and counted already. Collections are encoded into a

@@ -134,6 +134,7 @@ fn decode(records: &mut RecordBuffer) -> Contents {
                     kind,
                     RdbReader::new(&body[..body.len() - reader.rest().len()]),
                     &Thresholds::default(),
+                    None,
                     &mut |_| {},
                 );
                 assert_eq!(

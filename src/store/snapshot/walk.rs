@@ -58,7 +58,7 @@ impl<'a> SnapshotWalk<'a> {
 
     /// Begins the walk for a restart file, which has these dictionaries.
     pub fn for_restart(keyspace: &'a Keyspace, dictionaries: Dictionaries) -> Self {
-        let mut walk = Self::new(keyspace, Dialect::Internal);
+        let mut walk = Self::new(keyspace, dictionaries.dialect());
         walk.dictionaries = Some(Arc::new(dictionaries));
         walk
     }

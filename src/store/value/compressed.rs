@@ -6,13 +6,15 @@
 //!
 //! ```text
 //! 0   0xF8 plus the number of its dictionary
-//! 1–  its plain length: 7 bits per byte, highest first; all bytes but the last have the top bit
+//! 1   a byte of the hash of its plain bytes, so that a search expands few elements
+//! 2–  its plain length: 7 bits per byte, highest first; all bytes but the last have the top bit
 //! then the compressed content
 //! ```
 //!
-//! It never leaves the process. Replies, files and the records for other nodes have the plain
-//! bytes, so no input can reach the decoder.
+//! A restart file and the records for other nodes have the content, too. Their reader expands each
+//! element once, so no collection gets a damaged one.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -20,6 +22,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use crate::memory::size_class::size_class;
+use crate::value::hash_table::element_hash;
 use crate::value::listpack::Element;
 use larder_base::rng::Rng;
 
@@ -28,6 +31,8 @@ use larder_base::rng::Rng;
 pub(crate) const RATIO_MAX: usize = 64;
 /// The first byte of a stored form is this one, or a higher one.
 pub(in crate::value) const FIRST_MARK: u8 = 0xF8;
+/// The bytes of a stored form before its length.
+const HEAD_BYTES: usize = 2;
 /// The bit of a byte of the length which says that another one follows.
 const CONTINUES: u8 = 0x80;
 /// The largest buffer that a thread keeps for its next expansion. No ledger counts it.
@@ -38,11 +43,16 @@ thread_local! {
 }
 
 /// A dictionary, as far as a collection needs it.
-pub trait ElementDictionary: Debug + Send + Sync {
+pub trait ElementDictionary: Any + Debug + Send + Sync {
     /// A number below 8, which no other dictionary has as long as this one exists.
     fn number(&self) -> u8;
     /// Appends the `plain_bytes` that `content` has. Returns false if it is damaged.
     fn expand(&self, content: &[u8], plain_bytes: usize, out: &mut Vec<u8>) -> bool;
+}
+
+/// The dictionaries that a reader has, by the numbers that the writer gave them.
+pub trait DictionarySource {
+    fn find(&self, number: u8) -> Option<Arc<dyn ElementDictionary>>;
 }
 
 /// Decides on the form of each element.
@@ -64,19 +74,21 @@ pub enum NewForm {
 }
 
 impl NewForm {
-    /// The form of `plain_bytes` that a dictionary has compressed to `content`.
+    /// The form of `plain`, which a dictionary has compressed to `content`.
     pub(crate) fn compressed(
         content: &[u8],
-        plain_bytes: usize,
+        plain: &[u8],
         dictionary: Arc<dyn ElementDictionary>,
     ) -> Self {
+        let plain_bytes = plain.len();
         let length_bytes = plain_bytes.max(1).ilog2() as usize / 7 + 1;
+        let least_bytes = HEAD_BYTES + length_bytes + content.len();
         // Leading zeros of the length fill up an element that would shrink beyond `RATIO_MAX`.
-        let padding = (plain_bytes / RATIO_MAX).saturating_sub(1 + length_bytes + content.len());
+        let padding = (plain_bytes / RATIO_MAX).saturating_sub(least_bytes);
 
-        let mut stored = Vec::with_capacity(1 + padding + length_bytes + content.len());
-        stored.push(FIRST_MARK | dictionary.number());
-        stored.resize(1 + padding, CONTINUES);
+        let mut stored = Vec::with_capacity(least_bytes + padding);
+        stored.extend([FIRST_MARK | dictionary.number(), element_hash(plain) as u8]);
+        stored.resize(HEAD_BYTES + padding, CONTINUES);
         for place in (1..length_bytes).rev() {
             stored.push((plain_bytes >> (7 * place)) as u8 | CONTINUES);
         }
@@ -153,7 +165,7 @@ impl CompressedTotals {
 /// Splits a stored form into its plain length and its content.
 fn split(stored: &[u8]) -> (usize, &[u8]) {
     let mut plain_bytes = 0;
-    let mut rest = &stored[1..];
+    let mut rest = &stored[HEAD_BYTES..];
     while let Some(&byte) = rest.split_off_first() {
         plain_bytes = plain_bytes << 7 | usize::from(byte & !CONTINUES);
         if byte & CONTINUES == 0 {
@@ -185,20 +197,37 @@ impl<'a> CompressedElement<'a> {
         self.stored[0] & !FIRST_MARK
     }
 
-    /// Whether the plain bytes equal `text`. Only an element of that length is expanded.
+    /// The bytes that its dictionary expands.
+    pub(in crate::value) fn content(self) -> &'a [u8] {
+        split(self.stored).1
+    }
+
+    /// The same form, for another collection.
+    pub(in crate::value) fn to_form(self) -> NewForm {
+        NewForm::Compressed {
+            stored: self.stored.to_vec(),
+            dictionary: Arc::clone(self.dictionary()),
+        }
+    }
+
+    /// Whether the plain bytes equal `text`. Only an element with its length and hash is expanded.
     #[inline(never)]
     pub(crate) fn equals(self, text: &[u8]) -> bool {
-        self.plain_bytes() == text.len() && self.with_plain(|plain| plain == text)
+        self.plain_bytes() == text.len()
+            && self.stored[1] == element_hash(text) as u8
+            && self.with_plain(|plain| plain == text)
     }
 
     /// Calls `then` with the plain bytes.
     ///
     /// # Panics
-    /// The element is damaged. A collection that lacks it would be a wrong answer, and the
-    /// [recovery](crate::recovery) of the shard removes the keys instead.
+    /// As [`Self::expand_into`].
     #[inline(never)]
     pub fn with_plain<R>(self, then: impl FnOnce(&[u8]) -> R) -> R {
-        let plain = self.expand();
+        let mut plain = EXPANDED.take();
+        plain.clear();
+        self.expand_into(&mut plain);
+
         let result = then(&plain);
         if plain.capacity() <= KEPT_BUFFER_BYTES_MAX {
             EXPANDED.set(plain);
@@ -206,18 +235,23 @@ impl<'a> CompressedElement<'a> {
         result
     }
 
-    fn expand(self) -> Vec<u8> {
+    /// Appends the plain bytes.
+    ///
+    /// # Panics
+    /// The element is damaged. A collection that lacks it would be a wrong answer, and the
+    /// [recovery](crate::recovery) of the shard removes the keys instead.
+    pub fn expand_into(self, out: &mut Vec<u8>) {
         let (plain_bytes, content) = split(self.stored);
-        let mut uses = self.collection.uses().iter();
-        let used = uses
-            .find(|used| used.number == self.dictionary_number())
-            .expect("a collection keeps the dictionary of each element");
-
-        let mut plain = EXPANDED.take();
-        plain.clear();
-        let is_intact = used.dictionary.expand(content, plain_bytes, &mut plain);
+        let is_intact = self.dictionary().expand(content, plain_bytes, out);
         assert!(is_intact, "a compressed element is damaged");
-        plain
+    }
+
+    fn dictionary(self) -> &'a Arc<dyn ElementDictionary> {
+        let mut uses = self.collection.uses().iter();
+        let used = uses.find(|used| used.number == self.dictionary_number());
+        &used
+            .expect("a collection keeps the dictionary of each element")
+            .dictionary
     }
 }
 
@@ -264,6 +298,12 @@ impl CompressedElements {
     /// The numbers of the dictionaries that the elements need.
     pub(crate) fn dictionary_numbers(&self) -> impl Iterator<Item = u8> {
         self.uses().iter().map(|used| used.number)
+    }
+
+    /// The dictionary that most elements have.
+    pub(crate) fn main_dictionary(&self) -> Option<&Arc<dyn ElementDictionary>> {
+        let used = self.uses().iter().max_by_key(|used| used.elements)?;
+        Some(&used.dictionary)
     }
 
     #[inline]

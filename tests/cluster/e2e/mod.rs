@@ -11,6 +11,7 @@ mod full_nodes;
 mod full_settings;
 mod gateway;
 mod health;
+mod huge_collections;
 mod large_slots;
 mod leader_pauses;
 mod lifecycle;

@@ -9,7 +9,7 @@ use support::documents::noise;
 
 /// Moves database 1 to a node, and waits for the end of the move.
 #[track_caller]
-fn move_database(cluster: &Cluster, number: usize) {
+pub(super) fn move_database(cluster: &Cluster, number: usize) {
     for words in [
         &["cluster", "move-database", "1", &cluster.id(number)][..],
         &["cluster", "wait"],

@@ -35,7 +35,7 @@ impl FileExt for InMemory<'_> {
 
 /// Returns the digest of a valid value.
 fn decode(kind: u8, body: RdbReader<'_>) -> Option<u64> {
-    let value = rdb::decode_body(kind, body, &Thresholds::default(), &mut |_| {}).ok()?;
+    let value = rdb::decode_body(kind, body, &Thresholds::default(), None, &mut |_| {}).ok()?;
     rdb::encode(value.as_ref(), Dialect::Redis, &mut Vec::new());
     Some(of_value(value.as_ref(), 1, 0))
 }

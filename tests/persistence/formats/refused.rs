@@ -20,6 +20,7 @@ use support::formats::{
     NODES, Sample, data_dir, files_in, in_formats, paths_in, prepare_cluster, thaw,
 };
 use support::program::larder_path;
+use support::server::Server;
 use support::tool;
 
 use crate::persistence::formats::variants::all_variants;
@@ -76,7 +77,8 @@ fn snapshot_with_node(field: &str) -> Vec<u8> {
 /// The files that a single server reads, too, as a later version may write them.
 fn newer_files_of_a_server(dir: &Path) -> [(&'static str, Vec<u8>); 2] {
     let mut snapshot = fs::read(dir.join(RESTART_FILE)).expect("a file");
-    snapshot[RESTART_HEADER.len() - 1] += 1;
+    let last = RESTART_HEADER.len() - 1;
+    snapshot[last] = RESTART_HEADER[last] + 1;
     [
         (RESTART_FILE, snapshot),
         ("prefix.rules", b"#version 2\nqueue: KEEP\n".to_vec()),
@@ -96,6 +98,9 @@ fn a_node_refuses_each_file_of_a_later_version_or_an_unknown_format() {
         cases.push((file.name, frame(file.version + 1, b"new"), NEWER));
         cases.push((file.name, frame(file.version, b"other"), IMPORT));
     }
+
+    let id = fs::read(CLUSTER_ID.path(&sample.node(0))).expect("a file");
+    cases.push((CLUSTER_ID.format.name, id[..22].to_vec(), "it is damaged"));
 
     for (name, bytes, reason) in cases {
         let mut cluster = sample.cluster();
@@ -183,6 +188,37 @@ fn the_steps_for_the_clusters_of_early_builds_bring_back_all_data() {
             scope.spawn(move || follow_the_steps(&Sample(path)));
         }
     });
+}
+
+#[test]
+fn an_import_of_directories_keeps_ttls_and_names_what_it_leaves_out() {
+    let [(_intact, intact), (_damaged, damaged), (_killed, killed)] = [(); 3].map(|()| directory());
+    let mut old = Server::start(&["--dir", &intact]);
+    old.connect()
+        .check_all("SET late:1 v => OK\nPREFIX SET late: TTL 60 MAXTTL 60 => OK\nTTL late:1 => -1");
+    assert!(old.terminate().success());
+
+    let snapshot = fs::read(format!("{intact}/{RESTART_FILE}")).expect("a file");
+    fs::write(format!("{damaged}/{RESTART_FILE}"), &snapshot[..40]).expect("a file");
+    fs::write(format!("{damaged}/cluster.users"), "x").expect("a file");
+    fs::write(format!("{killed}/cluster.id"), "").expect("a file");
+
+    let new = Server::start(&[]);
+    let typo = larder(new.address(), &["import", &intact, "nope"]);
+    assert!(
+        typo.all().contains("nope is no directory"),
+        "{}",
+        typo.all()
+    );
+
+    let imported = larder(new.address(), &["import", &damaged, &killed, &intact]);
+    assert_eq!(imported.status.code(), Some(2), "{}", imported.all());
+    for text in ["ends too early", "cluster.users is damaged", "no snapshot"] {
+        assert!(imported.stdout.contains(text), "{}", imported.all());
+    }
+    new.connect()
+        .check_all("TTL late:1 => -1\nSET late:2 v => OK");
+    assert!(new.connect().line("TTL late:2").integer() > 0);
 }
 
 #[test]

@@ -138,6 +138,15 @@ impl Stream {
             if payload.len() >= MESSAGE_BYTES {
                 break;
             }
+
+            // Both nodes would hold the plain form of a collection at once, and the replica twice.
+            // A new copy sends it in parts.
+            let margin_bytes = keyspace.ledger.budget().margin() as usize;
+            if changeset.expansion_bytes(self.dictionary) > margin_bytes / 2 {
+                self.lost_shard = Some(shard);
+                break;
+            }
+
             let shard_map = keyspace.map_of(keyspace.shard_map().database_of_shard(shard));
             let reader = ChangesetReader::new(changeset, self.dictionary, shard_map);
             self.add_changeset(keyspace, shard, reader, payload, ends);

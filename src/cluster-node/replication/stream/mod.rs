@@ -88,8 +88,9 @@ pub(crate) struct Stream {
     pub(crate) attachment: Option<AttachmentNumber>,
     /// The longest wait for an acknowledgement since this was last reset.
     pub(crate) longest_wait: Duration,
-    /// The log of this shard has dropped changesets that the replica needs. The stream is closed,
-    /// and its slots leave the stream before the replica is attached again.
+    /// The log of this shard has dropped changesets that the replica needs, or one is too large for
+    /// it. The stream is closed, and its slots leave the stream before the replica is attached
+    /// again.
     pub(crate) lost_shard: Option<usize>,
     slots: StreamSlots,
     shards: Vec<ShardPosition>,

@@ -140,7 +140,7 @@ fn check_pinned_keys(
         return Ok(());
     };
     hub.keyspace.require_compression();
-    if hub.keyspace.awaits_scheduled_training() {
+    if hub.keyspace.awaits_training_before_refusal() {
         return Err(AdmitError::Wait(Wait::Memory));
     }
     hub.keyspace.sweep_for_pinned(args.span_bytes());
@@ -248,6 +248,11 @@ fn evict(
             took_ns,
             worker.state.unix_time(),
         );
+    }
+
+    // A sweep that has freed nothing shows that the dictionary does not suit the latest values.
+    if outcome.is_err() && keyspace.awaits_training(wanted_bytes + spared_bytes) {
+        return Err(AdmitError::Wait(Wait::Memory));
     }
     outcome.map_err(|_| Error::OutOfMemory.into())
 }

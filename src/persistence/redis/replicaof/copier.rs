@@ -17,12 +17,14 @@ use crate::redis::replicaof::commands::{
 };
 use crate::redis::replicaof::keys::{DbKey, FetchedValue, KeyReader};
 use crate::redis::replicaof::target::{ImportTarget, Request};
+use larder_base::rng::Rng;
 use larder_base::slot::SpreadDatabase;
 use larder_rdb::item::{Item, KeyRecord};
 use larder_rdb::reader::Batch;
 use larder_rdb::skipped::SkippedKeys;
 use larder_rdb::value_dump;
 use larder_resp::args::{Args, OwnedArgs};
+use larder_store::staging::PartNumber;
 use larder_store::value::rdb::kind;
 
 /// Requests of one pipeline.
@@ -55,6 +57,12 @@ pub struct Copier<T> {
     skipped: SkippedKeys,
     evicted_keys: u64,
     unchecked_bytes: usize,
+    /// Whether commands follow the snapshot. These would give wrong results on an evicted key.
+    is_live: bool,
+    /// Tells the parts of this import from those that another one sends for the same key.
+    transfer: u32,
+    /// Whether the key of the last part was skipped, and so are its other parts.
+    skips_parts: bool,
 }
 
 fn is_error(reply: &OwnedFrame) -> bool {
@@ -77,6 +85,17 @@ impl<T: ImportTarget> Copier<T> {
             stale: BTreeSet::new(),
             skipped: SkippedKeys::default(),
             unchecked_bytes: 0,
+            is_live: true,
+            transfer: Rng::from_entropy().next_u64() as u32,
+            skips_parts: false,
+        }
+    }
+
+    /// For a snapshot that no commands follow. The target may evict its keys like any others.
+    pub fn for_file(target: T) -> Self {
+        Self {
+            is_live: false,
+            ..Self::new(target, None, true)
         }
     }
 
@@ -106,13 +125,18 @@ impl<T: ImportTarget> Copier<T> {
 
     /// Copies the keys and functions of a snapshot's batch. Returns the number of keys.
     pub fn copy_batch(&mut self, batch: &Batch) -> anyhow::Result<u64> {
+        if self.skips_parts && batch.part.is_some_and(|part| part.index > 0) {
+            return Ok(0);
+        }
+
+        let skipped_keys = self.skipped.total();
         let mut requests = Vec::new();
         for item in batch.items() {
             match item.context("cannot read the snapshot")? {
                 (_, Item::Key(key)) if key.kind == kind::COMPRESSED => {
                     self.skipped.add("compressed by another server", 1)
                 }
-                (db, Item::Key(key)) => requests.extend(self.restore_record(db, &key)),
+                (db, Item::Key(key)) => requests.extend(self.restore_record(db, &key, batch.part)),
                 (_, Item::Function(source)) => {
                     let commands = vec![OwnedArgs::from_slices(&[
                         &b"FUNCTION"[..],
@@ -132,7 +156,12 @@ impl<T: ImportTarget> Copier<T> {
             }
         }
         for requests in requests.chunks(PIPELINE_MAX) {
-            self.store(requests)?;
+            self.store(requests, batch.part.is_some())?;
+        }
+
+        self.skips_parts = self.skipped.total() > skipped_keys;
+        if batch.part.is_some_and(|part| !part.is_last) {
+            return Ok(0);
         }
         Ok(requests
             .iter()
@@ -148,15 +177,25 @@ impl<T: ImportTarget> Copier<T> {
         );
     }
 
-    fn restore_record(&mut self, db: u64, key: &KeyRecord<'_>) -> Option<Request> {
+    fn restore_record(
+        &mut self,
+        db: u64,
+        key: &KeyRecord<'_>,
+        part: Option<PartNumber>,
+    ) -> Option<Request> {
         let Some(target_db) = self.target_db(db) else {
             self.skip_key(db);
             return None;
         };
-        let (option, number) = match key.meta.counter {
-            Some(counter) => ("FREQ", counter.into()),
-            None => ("IDLETIME", key.meta.idle_seconds.min(u32::MAX.into())),
+        let mut options = match key.meta.counter {
+            Some(counter) => format!("FREQ {counter}"),
+            None => format!("IDLETIME {}", key.meta.idle_seconds.min(u32::MAX.into())),
         };
+        if let Some(PartNumber { index, is_last }) = part {
+            let end = if is_last { "LAST" } else { "MORE" };
+            options += &format!(" PART {} {index} {end}", self.transfer);
+        }
+
         let value = FetchedValue {
             value: key.dump_body(),
             expires_at_ms: key.meta.expires_at_ms,
@@ -166,18 +205,21 @@ impl<T: ImportTarget> Copier<T> {
             target_db,
             &key.name,
             value,
-            &[option, &number.to_string()],
+            &options,
         ))
     }
 
-    /// Runs requests that store whole values.
-    fn store(&mut self, requests: &[Request]) -> anyhow::Result<()> {
+    /// Runs requests that store whole values, or a part of one.
+    fn store(&mut self, requests: &[Request], is_part: bool) -> anyhow::Result<()> {
         let mut deletions = Vec::new();
         for (request, reply) in requests.iter().zip(self.run(requests)?) {
             match reply {
                 OwnedFrame::Error(text) if text.starts_with("OOM") => bail!(TargetTooSmall),
                 OwnedFrame::Error(_) if request.slot.is_none() => {
                     self.skipped.add("invalid function library", 1)
+                }
+                OwnedFrame::Error(text) if is_part && text != value_dump::MALFORMED_ERROR => {
+                    bail!("the target refuses a part of a large key: {text}")
                 }
                 OwnedFrame::Error(text) if text.starts_with("ERR") => {
                     self.skipped.add("unknown type or invalid value", 1);
@@ -202,21 +244,25 @@ impl<T: ImportTarget> Copier<T> {
             .map(|command| command.as_args().total_bytes())
             .sum::<usize>();
         // A replica serves its keys already, and a short command can make it evict.
-        if self.unchecked_bytes >= CHECK_BYTES || self.target.is_replica() {
+        if self.is_live && self.unchecked_bytes >= CHECK_BYTES || self.target.is_replica() {
             self.check_evictions()?;
         }
         Ok(replies)
     }
 
-    /// Fails if the target has evicted a key since the last check.
-    pub fn check_evictions(&mut self) -> anyhow::Result<()> {
+    /// The number of keys that the target has evicted since the last call.
+    pub fn take_evictions(&mut self) -> u64 {
         let evicted = self.target.evicted_keys();
         self.unchecked_bytes = 0;
-        if evicted > std::mem::replace(&mut self.evicted_keys, evicted) {
-            Err(TargetTooSmall.into())
-        } else {
-            Ok(())
+        evicted.saturating_sub(std::mem::replace(&mut self.evicted_keys, evicted))
+    }
+
+    /// Fails if the target has evicted a key since the last check.
+    pub fn check_evictions(&mut self) -> anyhow::Result<()> {
+        if self.take_evictions() > 0 {
+            bail!(TargetTooSmall);
         }
+        Ok(())
     }
 
     fn add_by_value(&mut self, key: &[u8]) {
@@ -437,12 +483,12 @@ impl<T: ImportTarget> Copier<T> {
                 let spread = self.target.spread();
                 value.map_or_else(
                     || delete(spread, db, key),
-                    |value| restore(spread, db, key, value, &[]),
+                    |value| restore(spread, db, key, value, ""),
                 )
             };
             let requests: Vec<Request> =
                 keys.iter().zip(source.fetch(keys)?).map(request).collect();
-            self.store(&requests)?;
+            self.store(&requests, false)?;
         }
         Ok(())
     }
@@ -488,7 +534,7 @@ fn restore(
     db: u64,
     key: &[u8],
     fetched: FetchedValue,
-    options: &[&str],
+    options: &str,
 ) -> Request {
     let FetchedValue {
         mut value,
@@ -508,6 +554,6 @@ fn restore(
         b"ABSTTL",
     ]
     .into_iter()
-    .chain(options.iter().map(|word| word.as_bytes()));
+    .chain(options.split_whitespace().map(str::as_bytes));
     Request::for_key(spread, db, &words.collect::<Vec<_>>())
 }

@@ -6,7 +6,7 @@ use crate::compression::codec::{BLOCK_BYTES_MAX, Dictionary};
 use crate::compression::compressor::Compressor;
 use crate::db::Db;
 use crate::key::Key;
-use crate::value::compressed::{Compressible, Converter, ElementDictionary, NewForm};
+use crate::value::compressed::{Compressible, Converter, NewForm};
 use crate::value::list::List;
 use crate::value::listpack::{Element, Pack};
 use crate::value::{Value, ValueRef};
@@ -19,16 +19,6 @@ pub(in crate::compression) const PACE: usize = 4;
 const PUT_BYTES_MAX: usize = 2 * BLOCK_BYTES_MAX;
 /// About the memory that a short list needs in addition once it has a compressed element.
 const LIST_OVERHEAD_BYTES: usize = 256;
-
-impl ElementDictionary for Dictionary {
-    fn number(&self) -> u8 {
-        self.number
-    }
-
-    fn expand(&self, content: &[u8], plain_bytes: usize, out: &mut Vec<u8>) -> bool {
-        Self::expand(self, content, plain_bytes, out)
-    }
-}
 
 /// Gives the elements of one key the form that its database wants, and counts that work.
 pub(in crate::compression) struct ElementConverter<'a> {
@@ -119,11 +109,7 @@ impl<'a> ElementConverter<'a> {
             self.compressor.count_for_schedule(candidate, stored_bytes);
         }
         let dictionary: Arc<Dictionary> = Arc::clone(&self.compressor.encoder()?.dictionary);
-        Some(NewForm::compressed(
-            block?.content(),
-            plain.len(),
-            dictionary,
-        ))
+        Some(NewForm::compressed(block?.content(), plain, dictionary))
     }
 }
 

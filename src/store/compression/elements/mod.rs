@@ -7,3 +7,4 @@
 
 pub mod arrival;
 pub(super) mod converter;
+mod dictionaries;

@@ -5,9 +5,11 @@ use std::sync::{Arc, LazyLock};
 use super::session;
 use crate::compression::codec::Encoder;
 use crate::value::compressed::{Compressible, Converter, NewForm, RATIO_MAX};
+use crate::value::digest::of_value;
 use crate::value::hash::Hash;
 use crate::value::list::{List, ListEnd};
 use crate::value::listpack::Element;
+use crate::value::rdb::{self, Dialect};
 use crate::value::{ExpiryUpdate, Thresholds, Typed, Value};
 use larder_base::rng::Rng;
 
@@ -21,7 +23,7 @@ fn compress(encoder: &Encoder, plain: &[u8]) -> Option<NewForm> {
     let block = encoder.compress(plain)?;
     Some(NewForm::compressed(
         block.content(),
-        plain.len(),
+        plain,
         encoder.dictionary.clone(),
     ))
 }
@@ -146,5 +148,44 @@ fn no_element_shrinks_beyond_the_greatest_ratio() {
         assert!(value.heap_bytes() >= plain.len() / RATIO_MAX);
         assert!(value.heap_bytes() < 2 * plain.len() / RATIO_MAX);
         assert!(value.encode() == plain);
+    }
+}
+
+#[test]
+fn elements_stay_compressed_only_for_a_reader_with_their_dictionary() {
+    let values: Vec<Vec<u8>> = (0..300).map(session).collect();
+    let dictionary = &ENCODERS[0].dictionary;
+    let thresholds = Thresholds::default();
+    let digest = |value: &Value| of_value(value.as_ref(), 1, 0);
+
+    for mut value in list_and_hash(&values) {
+        let collection = value.compressible_mut().expect("it is large");
+        while collection.convert_step(&mut AnyForms(&mut Rng::seeded(1))) {}
+        let mut bytes = Vec::new();
+        rdb::encode(value.as_ref(), Dialect::Stored(1), &mut bytes);
+
+        let copy = rdb::decode_stored(&bytes, &thresholds, Some(dictionary)).expect("a value");
+        assert_eq!(digest(&copy), digest(&value));
+        let kept = copy.as_ref().compressible().expect("it is large");
+        assert!(kept.compressed().dictionary_numbers().eq([0]));
+
+        let plain = rdb::expand(&bytes, Some(dictionary)).expect("a value");
+        assert_eq!(
+            Value::decode(&plain).as_ref().map(digest),
+            Some(digest(&value))
+        );
+        assert!(
+            Value::decode(&bytes).is_none(),
+            "a client's payload is expanded"
+        );
+
+        // Whatever is accepted can be read without a panic.
+        for at in (0..bytes.len()).step_by(97) {
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 0x41;
+            if let Ok(copy) = rdb::decode_stored(&damaged, &thresholds, Some(dictionary)) {
+                digest(&copy);
+            }
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! Conversion of the values of a hash's table, in the order of `HSCAN`. The values stay the same,
 //! so no tracker sees it.
 
-use super::FieldTable;
-use crate::value::compressed::{CompressedElements, Compressible, Converter};
+use super::{FieldTable, Hash};
+use crate::value::compressed::{CompressedElements, Compressible, Converter, NewForm};
 use crate::value::hash_table::{BUCKET_MAX, element_hash};
 use crate::value::listpack::Element;
 use crate::value::small_bytes::SmallBytes;
@@ -10,6 +10,15 @@ use larder_base::rng::Rng;
 
 /// Plain bytes of the values that one step converts, unless a single value is longer.
 const STEP_BYTES: usize = 16 * 1024;
+
+impl Hash {
+    /// Gives the value of a field a form of the same bytes. A packed hash stays plain.
+    pub(in crate::value) fn set_form(&mut self, name: &[u8], form: NewForm) {
+        if let Self::Table(table) = self {
+            table.convert_value(name, |_| Some(form));
+        }
+    }
+}
 
 impl Compressible for FieldTable {
     fn element_count(&self) -> usize {
@@ -54,7 +63,7 @@ impl Compressible for FieldTable {
             }
 
             for name in names {
-                self.convert_value(&name, converter);
+                self.convert_value(&name, |value| converter.convert(value));
             }
             self.compressed.set_position(next);
             return next != 0;

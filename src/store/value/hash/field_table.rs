@@ -18,7 +18,7 @@
 use std::collections::BTreeSet;
 
 use crate::memory::size_class::size_class;
-use crate::value::compressed::{CompressedElements, Converter, NewForm};
+use crate::value::compressed::{CompressedElements, NewForm};
 use crate::value::dirty_elements::DirtyElements;
 use crate::value::hash_table::{ElementTable, element_hash};
 use crate::value::listpack::Element;
@@ -366,15 +366,19 @@ impl FieldTable {
         true
     }
 
-    /// Gives the value of a field the form that a converter chooses.
-    pub(super) fn convert_value(&mut self, name: &[u8], converter: &mut dyn Converter) {
+    /// Gives the value of a field the form that `convert` returns, if any.
+    pub(super) fn convert_value(
+        &mut self,
+        name: &[u8],
+        convert: impl FnOnce(Element<'_>) -> Option<NewForm>,
+    ) {
         let hashed = element_hash(name);
         let Some(record) = self.records.get_mut(hashed, |record| record.name() == name) else {
             return;
         };
         let field = record.field(&self.compressed);
         let expires_at_ms = field.expires_at_ms;
-        let new = match converter.convert(field.value) {
+        let new = match convert(field.value) {
             None => return,
             Some(NewForm::Plain(plain)) => FieldRecord::new(name, &plain, expires_at_ms),
             Some(NewForm::Compressed { stored, dictionary }) => {

@@ -9,8 +9,6 @@
 //!
 //! An empty list is valid here; the caller removes the key.
 
-use std::borrow::Cow;
-
 use crate::cpu;
 use crate::value::compressed::Converter;
 use crate::value::list::quicklist::{QuickList, QuickListIter};
@@ -510,11 +508,11 @@ impl<'a> ListRef<'a> {
         }
     }
 
-    /// The listpacks from the number `first` on, with plain elements.
-    pub(crate) fn packs_from(self, first: usize) -> impl Iterator<Item = Cow<'a, [u8]>> {
+    /// The listpacks from the number `first` on.
+    pub(crate) fn chunks_from(self, first: usize) -> impl Iterator<Item = quicklist::ChunkRef<'a>> {
         (first..self.pack_count()).map(move |number| match self {
-            Self::Packed(pack) => Cow::Borrowed(pack.bytes()),
-            Self::Chunks(quicklist) => quicklist.plain_pack(number),
+            Self::Packed(pack) => quicklist::ChunkRef::plain(pack),
+            Self::Chunks(quicklist) => quicklist.chunk(number),
         })
     }
 }

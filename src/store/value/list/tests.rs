@@ -3,12 +3,11 @@
 use super::{List, ListEnd, ListRef};
 use crate::compression::tests::elements::AnyForms;
 use crate::value::dirty_elements::Tracker;
-use crate::value::list::quicklist::EditStep;
 use crate::value::list::quicklist::QuickList;
+use crate::value::list::quicklist::{ChunkRef, EditStep};
 use crate::value::listpack::{Element, PackBuf};
 use crate::value::{Collection, Thresholds};
 use larder_base::rng::Rng;
-use std::borrow::Cow;
 use std::collections::VecDeque;
 
 fn thresholds(list_max_listpack_size: i64) -> Thresholds {
@@ -114,10 +113,10 @@ fn convert(rng: &mut Rng, list: &mut List) {
     }
 }
 
-fn from_packs<'a>(packs: impl IntoIterator<Item = Cow<'a, [u8]>>, limits: &Thresholds) -> List {
+fn from_packs<'a>(packs: impl IntoIterator<Item = ChunkRef<'a>>, limits: &Thresholds) -> List {
     let mut chunks = QuickList::default();
     for pack in packs {
-        chunks.push_chunk(PackBuf::from_vec(pack.into_owned()));
+        chunks.push_chunk(PackBuf::from_vec(pack.plain_pack().into_owned()));
     }
     List::from_chunks(chunks, limits)
 }
@@ -237,7 +236,7 @@ fn lists_match_deques() {
         }
         compare(&list, &model, &mut rng);
         compare(
-            &from_packs(list.as_ref().packs_from(0), &limits),
+            &from_packs(list.as_ref().chunks_from(0), &limits),
             &model,
             &mut rng,
         );
@@ -337,7 +336,11 @@ fn the_memory_overhead_is_small() {
     assert!(held < elements * 102 / 100, "{held} bytes for {elements}");
     // The first chunk was the whole list before the conversion. The others are sized to share page
     // runs.
-    let sizes: Vec<usize> = list.as_ref().packs_from(0).map(|pack| pack.len()).collect();
+    let sizes: Vec<usize> = list
+        .as_ref()
+        .chunks_from(0)
+        .map(ChunkRef::plain_len)
+        .collect();
     assert!(sizes[0] > 8100 && sizes[0] <= 8192 && sizes[1..].iter().all(|size| *size <= 7168));
     while !list.is_empty() {
         list.pop(ListEnd::Left, 999, &limits);
@@ -361,7 +364,7 @@ impl OwnedStep {
         match step {
             EditStep::Skip(count) => Self::Skip(count),
             EditStep::Keep(count) => Self::Keep(count),
-            EditStep::Add(pack) => Self::Add(PackBuf::from_pack(pack)),
+            EditStep::Add(pack) => Self::Add(PackBuf::from_vec(pack.plain_pack().into_owned())),
         }
     }
 
@@ -383,7 +386,7 @@ fn apply_edit(copy: &mut List, old_len: usize, steps: Vec<OwnedStep>) {
             match step {
                 OwnedStep::Skip(count) => assert!(applier.skip(count)),
                 OwnedStep::Keep(count) => assert!(applier.keep(count)),
-                OwnedStep::Add(pack) => applier.add(pack),
+                OwnedStep::Add(pack) => applier.add(pack.into()),
             }
         }
         applier.finish();

@@ -8,8 +8,9 @@
 //! elements that stayed, and [`delta`](super::delta) sends the rest.
 
 use super::write::{FieldLayout, put_length};
-use super::{Dialect, MalformedValue, decode, kind};
+use super::{Dialect, KnownDictionaries, MalformedValue, decode_stored, kind};
 use crate::value::ExpiryUpdate;
+use crate::value::listpack::{Element, PackBuf};
 use crate::value::rdb::list_delta;
 use crate::value::rdb::stream_delta::{self, PartBounds};
 use crate::value::stream::Stream;
@@ -58,6 +59,7 @@ pub fn needs_parts(value: &Value) -> bool {
 /// each of them.
 pub fn encode_part(
     value: &mut Value,
+    dialect: Dialect,
     from: Option<PartStart>,
     out: &mut Vec<u8>,
 ) -> Option<PartStart> {
@@ -75,7 +77,7 @@ pub fn encode_part(
         let left = if let Some(PartStart::Chunks(left)) = from {
             left
         } else {
-            list_delta::encode_first_part(list, out);
+            list_delta::encode_first_part(list, dialect, out);
             LIST_PARTS_FACTOR * plain_bytes / PART_BYTES
         };
         if left == 0 || !list_delta::is_copy_behind(list) {
@@ -84,7 +86,7 @@ pub fn encode_part(
         return Some(PartStart::Chunks(left - 1));
     }
 
-    encode_elements(value, Dialect::Internal, from, out)
+    encode_elements(value, dialect, from, out)
 }
 
 /// As [`encode_part`], for a set, hash or sorted set.
@@ -179,24 +181,37 @@ fn elements_per_step(value: &Value, elements: usize) -> usize {
     (PART_BYTES / element_bytes.max(1)).clamp(1, PART_ELEMENTS)
 }
 
+/// The plain form of a value, a part or an edit of a list, for a reader that lacks its dictionary.
+pub(crate) fn expand(
+    bytes: &[u8],
+    dictionaries: KnownDictionaries<'_>,
+) -> Result<Vec<u8>, MalformedValue> {
+    match bytes.first() {
+        None => Ok(Vec::new()),
+        Some(&kind::LIST_EDIT) => list_delta::expand(bytes, dictionaries),
+        Some(_) => Ok(decode_stored(bytes, &Thresholds::default(), dictionaries)?.encode()),
+    }
+}
+
 /// Appends a part to the elements received so far, with `clock_offset_ms` added to its times.
 /// Returns `None` if the part is invalid or of another type.
 pub fn append_part(
     whole: Option<Value>,
     part: &[u8],
-    thresholds: &Thresholds,
+    dictionaries: KnownDictionaries<'_>,
     clock_offset_ms: i64,
 ) -> Option<Value> {
+    let thresholds = &Thresholds::default();
     match part.first() {
         None => whole,
         Some(&kind::STREAM_PART) => {
             let mut whole = whole.unwrap_or_else(|| Box::<Stream>::default().into_value());
-            apply_delta(&mut whole, part, clock_offset_ms)
+            apply_delta(&mut whole, part, None, clock_offset_ms)
                 .is_ok_and(|fits| fits)
                 .then_some(whole)
         }
         Some(_) => {
-            let part = decode(part, thresholds)
+            let part = decode_stored(part, thresholds, dictionaries)
                 .ok()?
                 .with_clock_offset(clock_offset_ms);
             let Some(mut whole) = whole else {
@@ -215,10 +230,11 @@ pub fn append_part(
 pub(super) fn apply_delta(
     copy: &mut Value,
     bytes: &[u8],
+    dictionaries: KnownDictionaries<'_>,
     clock_offset_ms: i64,
 ) -> Result<bool, MalformedValue> {
     match (copy, bytes.first()) {
-        (Value::List(list), Some(&kind::LIST_EDIT)) => list_delta::apply(list, bytes),
+        (Value::List(list), Some(&kind::LIST_EDIT)) => list_delta::apply(list, bytes, dictionaries),
         (Value::Stream(stream), Some(&kind::STREAM_PART)) => {
             stream_delta::apply(stream, bytes, clock_offset_ms).map(|()| true)
         }
@@ -226,9 +242,14 @@ pub(super) fn apply_delta(
     }
 }
 
-/// Adds the elements of `part` to `whole`. Returns false for lists, streams and different types.
-pub(super) fn merge(whole: &mut Value, part: Value, thresholds: &Thresholds) -> bool {
+/// Adds the elements of `part` to `whole`. Returns false for streams and different types.
+pub(crate) fn merge(whole: &mut Value, part: Value, thresholds: &Thresholds) -> bool {
     match (whole, part) {
+        (Value::List(whole), Value::List(part)) => whole.edit_chunks(|chunks| {
+            for chunk in part.as_ref().chunks_from(0) {
+                chunks.push_chunk(PackBuf::from_vec(chunk.plain_pack().into_owned()));
+            }
+        }),
         (Value::Set(whole), Value::Set(part)) => {
             for member in part.as_ref().iter() {
                 whole.add_element(member, thresholds);
@@ -245,7 +266,10 @@ pub(super) fn merge(whole: &mut Value, part: Value, thresholds: &Thresholds) -> 
             part.as_ref().for_each_field(|name, value, expires_at_ms| {
                 let expiry = expires_at_ms.map_or(ExpiryUpdate::Clear, ExpiryUpdate::At);
                 name.with_bytes(|name| {
-                    value.with_bytes(|value| whole.set(name, value, expiry, thresholds, 0))
+                    value.with_bytes(|value| whole.set(name, value, expiry, thresholds, 0));
+                    if let Element::Compressed(compressed) = value {
+                        whole.set_form(name, compressed.to_form());
+                    }
                 });
             })
         }
@@ -364,14 +388,14 @@ mod tests {
             loop {
                 if let Some(whole @ Value::List(_)) = &mut whole {
                     let mut edit = Vec::new();
-                    encode_delta(&mut value, tracker, &mut edit);
+                    encode_delta(&mut value, tracker, Dialect::Internal, &mut edit);
                     assert!(edit.len() < 2 * PART_BYTES, "{} bytes", edit.len());
-                    assert_eq!(apply_delta(whole, &edit, 0), Ok(true));
+                    assert_eq!(apply_delta(whole, &edit, None, 0), Ok(true));
                 }
                 let mut bytes = Vec::new();
-                let next = encode_part(&mut value, at.take(), &mut bytes);
+                let next = encode_part(&mut value, Dialect::Internal, at.take(), &mut bytes);
                 assert!(bytes.len() < 400_000, "{name}: {} bytes", bytes.len());
-                whole = append_part(whole, &bytes, &Thresholds::default(), 0);
+                whole = append_part(whole, &bytes, None, 0);
                 assert!(whole.is_some(), "{name}");
                 parts += 1;
                 at = next;
@@ -396,7 +420,7 @@ mod tests {
         let parts = large().into_iter().map(|(_, mut value)| {
             let mut part = Vec::new();
             value.track_changes(Tracker::Copy);
-            encode_part(&mut value, None, &mut part);
+            encode_part(&mut value, Dialect::Internal, None, &mut part);
             part
         });
         let [list, set, hash]: [_; 3] = parts
@@ -404,7 +428,7 @@ mod tests {
             .collect::<Vec<_>>()
             .try_into()
             .expect("collections");
-        let join = |whole, part: &[u8]| append_part(whole, part, &Thresholds::default(), 0);
+        let join = |whole, part: &[u8]| append_part(whole, part, None, 0);
         for (one, other) in [(&list, &set), (&set, &list), (&set, &hash)] {
             let whole = join(None, one).expect("a part");
             assert!(

@@ -8,7 +8,7 @@
 
 use super::read::{RdbReader, require};
 use super::write::{put_length, put_string};
-use super::{MalformedValue, decode, kind};
+use super::{Dialect, KnownDictionaries, MalformedValue, decode, kind};
 use crate::value::ExpiryUpdate;
 use crate::value::dirty_elements::TrackerId;
 use crate::value::hash::Hash;
@@ -67,10 +67,10 @@ fn unpacked_thresholds() -> Thresholds {
 }
 
 /// Encodes the next changes of a tracked collection, up to the size of a part. A list's changes for
-/// the replication log are never split. Encodes nothing for strings.
-pub fn encode_delta(value: &mut Value, tracker: TrackerId, out: &mut Vec<u8>) {
+/// the replication log are never split. Only lists use `dialect`. Encodes nothing for strings.
+pub fn encode_delta(value: &mut Value, tracker: TrackerId, dialect: Dialect, out: &mut Vec<u8>) {
     match value {
-        Value::List(list) => list_delta::encode_edit(list, tracker, out),
+        Value::List(list) => list_delta::encode_edit(list, tracker, dialect, out),
         Value::Stream(stream) => stream_delta::encode_delta(stream, tracker, BOUNDS, out),
         Value::Set(_) => encode_elements(value, tracker, Set::new().into_value(), out),
         Value::Hash(_) => encode_elements(value, tracker, Hash::new().into_value(), out),
@@ -160,14 +160,22 @@ impl<'a> CollectionDelta<'a> {
     /// # Errors
     /// [`MalformedValue`] if the delta is invalid or of another type. The collection may be changed
     /// partly.
-    pub fn apply(self, whole: &mut Value, clock_offset_ms: i64) -> Result<bool, MalformedValue> {
+    pub fn apply(
+        self,
+        whole: &mut Value,
+        dictionaries: KnownDictionaries<'_>,
+        clock_offset_ms: i64,
+    ) -> Result<bool, MalformedValue> {
         let (removed, present) = match self {
             Self::Elements { removed, present } => (
                 removed,
                 present.map(|present| present.with_clock_offset(clock_offset_ms)),
             ),
-            Self::Chunked(bytes) => return apply_delta(whole, bytes, clock_offset_ms),
+            Self::Chunked(bytes) => {
+                return apply_delta(whole, bytes, dictionaries, clock_offset_ms);
+            }
         };
+        require(!matches!(whole, Value::List(_)))?;
         for name in &removed {
             match whole {
                 Value::Set(whole) => whole.remove(name),

@@ -5,25 +5,25 @@
 //! steps
 //!   0 skip   number of elements
 //!   1 keep   number of elements
-//!   2 add    listpack
+//!   2 add    a node, as in a whole list
 //! ```
 //!
 //! The first part of a list has its first chunk, and edits bring the others. The further parts are
 //! empty, and only say when the target stores the list.
 
 use super::chunked::PART_BYTES;
-use super::read::{MalformedValue, RdbReader, owned_pack, require};
-use super::write::{put_length, put_string};
-use super::{container, kind};
+use super::read::{KnownDictionaries, MalformedValue, RdbReader, require};
+use super::write::put_length;
+use super::{Dialect, kind};
 use crate::value::dirty_elements::{Tracker, TrackerId};
 use crate::value::list::List;
-use crate::value::list::quicklist::{EditApplier, EditStep};
+use crate::value::list::quicklist::{ChunkRef, EditApplier, EditStep};
 
 const SKIP: u8 = 0;
 const KEEP: u8 = 1;
 const ADD: u8 = 2;
 
-fn put_step(step: EditStep<'_>, out: &mut Vec<u8>) {
+fn put_step(step: EditStep<'_>, dialect: Dialect, out: &mut Vec<u8>) {
     match step {
         EditStep::Skip(count) => {
             out.push(SKIP);
@@ -33,22 +33,21 @@ fn put_step(step: EditStep<'_>, out: &mut Vec<u8>) {
             out.push(KEEP);
             put_length(out, count as u64);
         }
-        EditStep::Add(pack) => {
+        EditStep::Add(chunk) => {
             out.push(ADD);
-            put_string(out, pack.bytes());
+            dialect.put_chunk(out, chunk);
         }
     }
 }
 
 /// Encodes the first part of a list that [`Tracker::Copy`] tracks.
-pub(super) fn encode_first_part(list: &mut List, out: &mut Vec<u8>) {
+pub(super) fn encode_first_part(list: &mut List, dialect: Dialect, out: &mut Vec<u8>) {
     let Some(first) = list.chunks_mut().and_then(|chunks| chunks.begin_copy()) else {
         return;
     };
     out.push(kind::LIST_QUICKLIST_2);
     put_length(out, 1);
-    put_length(out, container::PACKED);
-    put_string(out, &first);
+    dialect.put_chunk(out, first);
 }
 
 /// Whether the copy of [`Tracker::Copy`] needs further edits.
@@ -60,7 +59,7 @@ pub(super) fn is_copy_behind(list: &mut List) -> bool {
 }
 
 /// Encodes the next edit for a tracker, unless that does not track the list.
-pub(super) fn encode_edit(list: &mut List, id: TrackerId, out: &mut Vec<u8>) {
+pub(super) fn encode_edit(list: &mut List, id: TrackerId, dialect: Dialect, out: &mut Vec<u8>) {
     let Some(chunks) = list.chunks_mut() else {
         return;
     };
@@ -71,7 +70,8 @@ pub(super) fn encode_edit(list: &mut List, id: TrackerId, out: &mut Vec<u8>) {
         PART_BYTES
     };
     let mut steps = Vec::new();
-    let Some(old_len) = chunks.take_edit(id, bytes, |step| put_step(step, &mut steps)) else {
+    let Some(old_len) = chunks.take_edit(id, bytes, |step| put_step(step, dialect, &mut steps))
+    else {
         return;
     };
     out.push(kind::LIST_EDIT);
@@ -79,11 +79,37 @@ pub(super) fn encode_edit(list: &mut List, id: TrackerId, out: &mut Vec<u8>) {
     out.extend_from_slice(&steps);
 }
 
+/// The same edit with plain elements.
+pub(super) fn expand(
+    bytes: &[u8],
+    dictionaries: KnownDictionaries<'_>,
+) -> Result<Vec<u8>, MalformedValue> {
+    let mut reader = RdbReader::new(bytes);
+    let mut out = vec![reader.byte()?];
+    put_length(&mut out, reader.number()?);
+
+    while !reader.is_empty() {
+        let step = reader.byte()?;
+        out.push(step);
+        if step == ADD {
+            let plain = reader.chunk(dictionaries)?.plain;
+            Dialect::Internal.put_chunk(&mut out, ChunkRef::plain(plain.as_pack()));
+        } else {
+            put_length(&mut out, reader.number()?);
+        }
+    }
+    Ok(out)
+}
+
 /// Applies an edit. Returns false if it does not match this copy, which may then be incomplete.
 ///
 /// # Errors
 /// [`MalformedValue`] if the bytes are invalid.
-pub(super) fn apply(list: &mut List, bytes: &[u8]) -> Result<bool, MalformedValue> {
+pub(super) fn apply(
+    list: &mut List,
+    bytes: &[u8],
+    dictionaries: KnownDictionaries<'_>,
+) -> Result<bool, MalformedValue> {
     let mut reader = RdbReader::new(bytes);
     // The caller has chosen this function by the type byte.
     reader.byte()?;
@@ -93,7 +119,7 @@ pub(super) fn apply(list: &mut List, bytes: &[u8]) -> Result<bool, MalformedValu
             return Ok(false);
         };
         while !reader.is_empty() {
-            if !apply_step(&mut applier, &mut reader)? {
+            if !apply_step(&mut applier, &mut reader, dictionaries)? {
                 return Ok(false);
             }
         }
@@ -106,14 +132,15 @@ pub(super) fn apply(list: &mut List, bytes: &[u8]) -> Result<bool, MalformedValu
 fn apply_step(
     applier: &mut EditApplier<'_>,
     reader: &mut RdbReader<'_>,
+    dictionaries: KnownDictionaries<'_>,
 ) -> Result<bool, MalformedValue> {
     match reader.byte()? {
         SKIP => Ok(applier.skip(reader.length()?)),
         KEEP => Ok(applier.keep(reader.length()?)),
         ADD => {
-            let pack = owned_pack(reader.string()?)?;
-            require(!pack.as_pack().is_empty())?;
-            applier.add(pack);
+            let chunk = reader.chunk(dictionaries)?;
+            require(!chunk.plain.as_pack().is_empty())?;
+            applier.add(chunk);
             Ok(true)
         }
         _ => Err(MalformedValue),

@@ -30,8 +30,10 @@ mod write;
 mod ziplist;
 
 pub use crate::value::rdb::chunked::{PartStart, append_part, encode_part, needs_parts};
+pub(crate) use crate::value::rdb::chunked::{expand, merge};
 pub use crate::value::rdb::delta::{CollectionDelta, PartSize, encode_delta};
 pub use read::{DECOMPRESSED_MAX_BYTES, MalformedValue, RdbReader, decode, decode_body};
+pub(crate) use read::{KnownDictionaries, decode_stored};
 pub use stepwise::{StepStart, encode_step};
 pub use write::{encode, put_length, put_string as put_text};
 
@@ -48,6 +50,9 @@ pub enum Dialect {
     ValkeyLzf,
     /// Nodes of this version and later; encodes without any loss.
     Internal,
+    /// The same, for a reader that has some dictionaries: one bit for each of their numbers. Their
+    /// elements stay compressed.
+    Stored(u8),
 }
 
 /// Type byte of a body (`RDB_TYPE_…` in Redis).
@@ -100,6 +105,14 @@ pub mod kind {
     pub(crate) const LIST_EDIT: u8 = 201;
     /// A compressed string or hash as the store has it, in a restart file only.
     pub const COMPRESSED: u8 = 202;
+
+    /// Whether a type is one of a list or hash of any size, whose elements Larder may compress.
+    pub fn is_list_or_hash(kind: u8) -> bool {
+        matches!(
+            kind,
+            LIST_QUICKLIST | LIST_QUICKLIST_2 | HASH | VALKEY_HASH | HASH_METADATA
+        )
+    }
 
     /// Whether a type is one of a hash with field TTLs.
     pub fn has_field_ttls(kind: u8) -> bool {
@@ -159,13 +172,18 @@ mod string {
     pub(crate) const INT16: u8 = 1;
     pub(crate) const INT32: u8 = 2;
     pub(crate) const LZF: u8 = 3;
+    /// A compressed element, for Larder only: as LZF, and after both lengths the number of its
+    /// dictionary.
+    pub(crate) const STORED: u8 = 63;
 }
 
 /// Format of a quicklist node.
-mod container {
+pub mod container {
     /// A single element.
     pub(crate) const PLAIN: u64 = 1;
     pub(crate) const PACKED: u64 = 2;
+    /// A number of strings, of which some are compressed elements. Only Larder has this.
+    pub const ELEMENTS: u64 = 63;
 }
 
 /// The first RDB version that supports the type of `body`. DUMP appends it to the payload.

@@ -5,9 +5,9 @@ use std::io::{BufRead, BufReader, Read, Take};
 
 use super::{container, kind, lzf, mark, streams, string, ziplist};
 use crate::value::ExpiryUpdate;
-use crate::value::compressed::Compressible;
+use crate::value::compressed::{Compressible, DictionarySource, NewForm};
 use crate::value::hash::Hash;
-use crate::value::list::quicklist::QuickList;
+use crate::value::list::quicklist::{NewChunk, QuickList};
 use crate::value::list::{List, ListEnd};
 use crate::value::listpack::{Element, Pack, PackBuf};
 use crate::value::set::Set;
@@ -30,6 +30,10 @@ const SCORE_NEGATIVE_INFINITE: u8 = 255;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MalformedValue;
 
+/// The dictionaries of compressed elements. Input from clients and other programs has none, so none
+/// of its bytes reach their decoder.
+pub(crate) type KnownDictionaries<'a> = Option<&'a dyn DictionarySource>;
+
 /// Fails unless the input meets a condition.
 #[inline]
 pub(super) fn require(is_met: bool) -> Result<(), MalformedValue> {
@@ -41,8 +45,23 @@ pub(super) fn require(is_met: bool) -> Result<(), MalformedValue> {
 /// # Errors
 /// [`MalformedValue`] if the bytes are invalid or an empty collection.
 pub fn decode(bytes: &[u8], thresholds: &Thresholds) -> Result<Value, MalformedValue> {
+    decode_stored(bytes, thresholds, None)
+}
+
+/// As [`decode`], for a value that may have compressed elements.
+pub(crate) fn decode_stored(
+    bytes: &[u8],
+    thresholds: &Thresholds,
+    dictionaries: KnownDictionaries<'_>,
+) -> Result<Value, MalformedValue> {
     let (kind, body) = bytes.split_first().ok_or(MalformedValue)?;
-    read_body(*kind, RdbReader::new(body), thresholds, &mut |_| {})
+    read_body(
+        *kind,
+        RdbReader::new(body),
+        thresholds,
+        dictionaries,
+        &mut |_| {},
+    )
 }
 
 /// As [`decode`], for a body that is apart from its type byte, as in an RDB file. A list or
@@ -54,23 +73,25 @@ pub fn decode_body(
     kind: u8,
     mut body: RdbReader<'_>,
     thresholds: &Thresholds,
+    dictionaries: KnownDictionaries<'_>,
     grown: &mut dyn FnMut(&mut dyn Compressible),
 ) -> Result<Value, MalformedValue> {
     // A file may have a collection of any size. The length of its body still bounds the expansion.
     body.decompressed_left = usize::MAX;
-    read_body(kind, body, thresholds, grown)
+    read_body(kind, body, thresholds, dictionaries, grown)
 }
 
 fn read_body(
     kind: u8,
     mut reader: RdbReader<'_>,
     thresholds: &Thresholds,
+    dictionaries: KnownDictionaries<'_>,
     grown: &mut dyn FnMut(&mut dyn Compressible),
 ) -> Result<Value, MalformedValue> {
     let value = match kind {
         kind::STRING => Value::Str(reader.string()?.into_owned().into()),
         kind::LIST | kind::LIST_ZIPLIST | kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => {
-            list(&mut reader, kind, thresholds, grown)?.into_value()
+            list(&mut reader, kind, thresholds, dictionaries, grown)?.into_value()
         }
         kind::SET | kind::SET_INTSET | kind::SET_LISTPACK => {
             set(&mut reader, kind, thresholds)?.into_value()
@@ -84,7 +105,9 @@ fn read_body(
         | kind::HASH_LISTPACK
         | kind::VALKEY_HASH
         | kind::HASH_METADATA
-        | kind::HASH_LISTPACK_EX => hash(&mut reader, kind, thresholds, grown)?.into_value(),
+        | kind::HASH_LISTPACK_EX => {
+            hash(&mut reader, kind, thresholds, dictionaries, grown)?.into_value()
+        }
         kind::STREAM_LISTPACKS
         | kind::STREAM_LISTPACKS_2
         | kind::STREAM_LISTPACKS_3
@@ -279,8 +302,56 @@ impl<'a> RdbReader<'a> {
     }
 
     pub fn string(&mut self) -> Result<Cow<'a, [u8]>, MalformedValue> {
+        let length = self.any_length()?;
+        self.string_after(length)
+    }
+
+    /// Reads an element of a list or a value of a hash. A compressed one comes with its form.
+    fn element(
+        &mut self,
+        dictionaries: KnownDictionaries<'_>,
+    ) -> Result<(Cow<'a, [u8]>, Option<NewForm>), MalformedValue> {
+        let length = self.any_length()?;
+        let (Length::Encoded(string::STORED), Some(dictionaries)) = (&length, dictionaries) else {
+            return Ok((self.string_after(length)?, None));
+        };
+
+        let content_bytes = self.length()?;
+        let plain_bytes = self.length()?;
+        let dictionary = dictionaries.find(self.byte()?).ok_or(MalformedValue)?;
+        let content = self.bytes(content_bytes)?;
+
+        let mut plain = Vec::new();
+        require(dictionary.expand(&content, plain_bytes, &mut plain))?;
+        let form = NewForm::compressed(&content, &plain, dictionary);
+        Ok((plain.into(), Some(form)))
+    }
+
+    /// Reads a node of a list of the type [`kind::LIST_QUICKLIST_2`].
+    pub(super) fn chunk(
+        &mut self,
+        dictionaries: KnownDictionaries<'_>,
+    ) -> Result<NewChunk, MalformedValue> {
+        let count = match self.number()? {
+            container::PACKED => return Ok(owned_pack(self.string()?)?.into()),
+            container::PLAIN => 1,
+            container::ELEMENTS if dictionaries.is_some() => self.count()?,
+            _ => return Err(MalformedValue),
+        };
+
+        let mut chunk = NewChunk::from(PackBuf::new());
+        for index in 0..count {
+            let (plain, form) = self.element(dictionaries)?;
+            require(chunk.plain.has_room(plain.len()))?;
+            chunk.plain.push_back(&plain);
+            chunk.forms.extend(form.map(|form| (index, form)));
+        }
+        Ok(chunk)
+    }
+
+    fn string_after(&mut self, length: Length) -> Result<Cow<'a, [u8]>, MalformedValue> {
         let integer = |value: i64| Cow::Owned(IntegerText::new().format(value).to_vec());
-        Ok(match self.any_length()? {
+        Ok(match length {
             Length::Number(length) => {
                 self.bytes(usize::try_from(length).map_err(|_| MalformedValue)?)?
             }
@@ -315,14 +386,16 @@ impl<'a> RdbReader<'a> {
             Length::Encoded(string::INT8) => size_of::<i8>(),
             Length::Encoded(string::INT16) => size_of::<i16>(),
             Length::Encoded(string::INT32) => size_of::<i32>(),
-            Length::Encoded(string::LZF) => {
+            Length::Encoded(encoding @ (string::LZF | string::STORED)) => {
                 let compressed = self.length()?;
                 // The decoder refuses a length that the present bytes cannot have.
-                let length = self
-                    .length()?
-                    .min(compressed.min(self.rest.len()) * lzf::EXPANSION_MAX);
-                self.skipped_decompressed_bytes += length;
-                compressed
+                let most = compressed
+                    .min(self.left())
+                    .saturating_mul(lzf::EXPANSION_MAX);
+                let length = self.length()?.min(most);
+                self.skipped_decompressed_bytes =
+                    self.skipped_decompressed_bytes.saturating_add(length);
+                compressed.saturating_add(usize::from(encoding == string::STORED))
             }
             Length::Encoded(_) => return Err(MalformedValue),
         };
@@ -365,6 +438,7 @@ fn list(
     reader: &mut RdbReader<'_>,
     kind: u8,
     thresholds: &Thresholds,
+    dictionaries: KnownDictionaries<'_>,
     grown: &mut dyn FnMut(&mut dyn Compressible),
 ) -> Result<List, MalformedValue> {
     let mut chunks = QuickList::default();
@@ -376,25 +450,15 @@ fn list(
 
     let mut single = List::new();
     for _ in 0..nodes {
-        let format = if kind == kind::LIST_QUICKLIST_2 {
-            reader.number()?
-        } else {
-            container::PACKED
-        };
-        let bytes = reader.string()?;
-
-        match (kind, format) {
-            (kind::LIST, _) => single.push(ListEnd::Right, std::iter::once(&*bytes), thresholds),
-            (kind::LIST_QUICKLIST_2, container::PLAIN) => {
-                let mut node = PackBuf::new();
-                node.push_back(&bytes);
-                chunks.push_chunk(node);
+        match kind {
+            kind::LIST => {
+                let element = reader.string()?;
+                single.push(ListEnd::Right, std::iter::once(&*element), thresholds);
             }
-            (kind::LIST_QUICKLIST_2, container::PACKED) => chunks.push_chunk(owned_pack(bytes)?),
-            (kind::LIST_QUICKLIST_2, _) => return Err(MalformedValue),
+            kind::LIST_QUICKLIST_2 => chunks.push_chunk(reader.chunk(dictionaries)?),
             _ => {
                 let mut node = PackBuf::new();
-                for element in ziplist::elements(&bytes)? {
+                for element in ziplist::elements(&reader.string()?)? {
                     node.push_back_element(element);
                 }
                 chunks.push_chunk(node);
@@ -509,6 +573,7 @@ fn hash(
     reader: &mut RdbReader<'_>,
     kind: u8,
     thresholds: &Thresholds,
+    dictionaries: KnownDictionaries<'_>,
     grown: &mut dyn FnMut(&mut dyn Compressible),
 ) -> Result<Hash, MalformedValue> {
     let mut hash = Hash::new();
@@ -529,12 +594,15 @@ fn hash(
             }
 
             let name = reader.string()?;
-            let value = reader.string()?;
+            let (value, form) = reader.element(dictionaries)?;
             if kind == kind::VALKEY_HASH {
                 // Valkey writes -1 for a field without a TTL.
                 expires_at_ms = Some(reader.ms()?).filter(|ms| *ms != u64::MAX).unwrap_or(0);
             }
             add_field(&mut hash, &name, &value, expires_at_ms, thresholds)?;
+            if let Some(form) = form {
+                hash.set_form(&name, form);
+            }
             if let Hash::Table(table) = &mut hash
                 && table.heap_bytes() > FLAT_HEAP_BYTES_MAX
             {

@@ -30,7 +30,7 @@ pub(super) fn encode_from(
     max_bytes: usize,
     out: &mut Vec<u8>,
 ) -> Option<usize> {
-    let has_active_time = dialect == Dialect::Internal;
+    let has_active_time = dialect.is_internal();
     let entries = stream.entries();
     let meta = stream.entries().meta();
     let start = out.len();

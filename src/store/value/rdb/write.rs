@@ -4,6 +4,7 @@ use super::{Dialect, container, kind, lzf, mark, streams, string};
 use crate::value::ValueRef;
 use crate::value::hash::HashRef;
 use crate::value::list::ListRef;
+use crate::value::list::quicklist::ChunkRef;
 use crate::value::listpack::Element;
 use crate::value::set::SetRef;
 use crate::value::zset::SortedSetRef;
@@ -23,6 +24,15 @@ impl Dialect {
             Self::Valkey => Self::ValkeyLzf,
             other => other,
         }
+    }
+
+    /// Whether the reader is Larder.
+    pub(super) fn is_internal(self) -> bool {
+        matches!(self, Self::Internal | Self::Stored(_))
+    }
+
+    fn has_dictionary(self, number: u8) -> bool {
+        matches!(self, Self::Stored(bits) if bits & 1 << number != 0)
     }
 
     pub(crate) fn has_lzf(self) -> bool {
@@ -47,8 +57,30 @@ impl Dialect {
 
     /// As [`Self::put_string`], for the text of an element.
     pub(super) fn put_element(self, out: &mut Vec<u8>, element: Element<'_>) {
-        if !matches!(element, Element::Int(number) if put_integer(out, number)) {
-            element.with_bytes(|bytes| self.put_string(out, bytes));
+        match element {
+            Element::Int(number) if put_integer(out, number) => {}
+            Element::Compressed(stored) if self.has_dictionary(stored.dictionary_number()) => {
+                out.push(mark::ENCODED | string::STORED);
+                put_length(out, stored.content().len() as u64);
+                put_length(out, stored.plain_bytes() as u64);
+                out.push(stored.dictionary_number());
+                out.extend_from_slice(stored.content());
+            }
+            _ => element.with_bytes(|bytes| self.put_string(out, bytes)),
+        }
+    }
+
+    /// Encodes a node of a list.
+    pub(super) fn put_chunk(self, out: &mut Vec<u8>, chunk: ChunkRef<'_>) {
+        if matches!(self, Self::Stored(_)) && chunk.is_converted() {
+            put_length(out, container::ELEMENTS);
+            put_length(out, chunk.count() as u64);
+            for element in chunk.elements() {
+                self.put_element(out, element);
+            }
+        } else {
+            put_length(out, container::PACKED);
+            self.put_string(out, &chunk.plain_pack());
         }
     }
 
@@ -135,10 +167,9 @@ pub(super) fn encode_list(
         out.push(kind::LIST_QUICKLIST_2);
         put_length(out, list.pack_count() as u64);
     }
-    for (number, pack) in (from..).zip(list.packs_from(from)) {
-        put_length(out, container::PACKED);
-        dialect.put_string(out, &pack);
-        plain_bytes += pack.len();
+    for (number, chunk) in (from..).zip(list.chunks_from(from)) {
+        dialect.put_chunk(out, chunk);
+        plain_bytes += chunk.plain_len();
         if plain_bytes >= max_bytes && number + 1 < list.pack_count() {
             return Some(number + 1);
         }
@@ -152,7 +183,7 @@ fn encode_set(set: SetRef<'_>, dialect: Dialect, out: &mut Vec<u8>) {
             out.push(kind::SET_INTSET);
             dialect.put_string(out, &ints.to_bytes());
         }
-        (SetRef::Packed(pack), Dialect::Internal) => {
+        (SetRef::Packed(pack), Dialect::Internal | Dialect::Stored(_)) => {
             out.push(kind::SET_LISTPACK);
             dialect.put_string(out, pack.bytes());
         }

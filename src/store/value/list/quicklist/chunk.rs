@@ -9,7 +9,7 @@ use std::borrow::Cow;
 
 use crate::value::compressed::{CompressedElements, Converter, FIRST_MARK, NewForm};
 use crate::value::list::{ChunkLimit, ListEnd, remove_from};
-use crate::value::listpack::{Element, Needle, PackBuf, PackOffset, string_element_bytes};
+use crate::value::listpack::{Element, Needle, Pack, PackBuf, PackOffset, string_element_bytes};
 
 /// Most bytes that an element needs in addition to its text.
 const ELEMENT_OVERHEAD_BYTES: usize = 8;
@@ -25,6 +25,83 @@ pub(super) struct ListChunk {
     /// The bytes by which the plain listpack would be longer; `None` before the first conversion.
     /// The limits apply to the plain one, so that compression changes no encoding.
     pub(super) saved_bytes: Option<i32>,
+}
+
+/// A chunk, or the only listpack of a short list, for its encoding.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChunkRef<'a> {
+    stored: Pack<'a>,
+    plain_len: usize,
+    /// Present if the chunk is converted.
+    compressed: Option<&'a CompressedElements>,
+}
+
+impl<'a> ChunkRef<'a> {
+    pub(crate) fn plain(pack: Pack<'a>) -> Self {
+        Self {
+            stored: pack,
+            plain_len: pack.bytes().len(),
+            compressed: None,
+        }
+    }
+
+    pub(crate) fn is_converted(self) -> bool {
+        self.compressed.is_some()
+    }
+
+    pub(crate) fn count(self) -> usize {
+        self.stored.len()
+    }
+
+    /// The length of [`Self::plain_pack`].
+    pub(crate) fn plain_len(self) -> usize {
+        self.plain_len
+    }
+
+    pub(crate) fn elements(self) -> impl Iterator<Item = Element<'a>> {
+        let element = move |stored| self.compressed.map_or(stored, |all| decode(stored, all));
+        self.stored.iter().map(element)
+    }
+
+    /// The bytes of the listpack with plain elements.
+    pub(crate) fn plain_pack(self) -> Cow<'a, [u8]> {
+        if !self.is_converted() {
+            return Cow::Borrowed(self.stored.bytes());
+        }
+        let mut plain = PackBuf::with_capacity(self.plain_len);
+        for element in self.elements() {
+            element.with_bytes(|text| plain.push_back(text));
+        }
+        Cow::Owned(plain.into_vec())
+    }
+}
+
+/// A chunk that belongs to no list yet.
+#[derive(Debug)]
+pub(crate) struct NewChunk {
+    pub(crate) plain: PackBuf,
+    /// The forms that some elements take in the list, by their ascending indexes.
+    pub(crate) forms: Vec<(usize, NewForm)>,
+}
+
+impl From<PackBuf> for NewChunk {
+    fn from(plain: PackBuf) -> Self {
+        Self {
+            plain,
+            forms: Vec::new(),
+        }
+    }
+}
+
+impl NewChunk {
+    /// Counts its forms among those of a list, which must then take the chunk.
+    pub(super) fn adopt(self, compressed: &mut CompressedElements) -> ListChunk {
+        let mut chunk = ListChunk::of(self.plain);
+        if !self.forms.is_empty() {
+            chunk.rebuild(self.forms, compressed);
+        }
+        chunk
+    }
 }
 
 /// The element that a converted chunk keeps as `stored`.
@@ -227,17 +304,12 @@ impl ListChunk {
             .map(|(own, more)| own + more);
     }
 
-    /// The bytes of the listpack with plain elements.
-    pub(super) fn plain_pack(&self, compressed: &CompressedElements) -> Cow<'_, [u8]> {
-        let pack = self.pack.as_pack();
-        if !self.is_converted() {
-            return Cow::Borrowed(pack.bytes());
+    pub(super) fn as_ref<'a>(&'a self, compressed: &'a CompressedElements) -> ChunkRef<'a> {
+        ChunkRef {
+            stored: self.pack.as_pack(),
+            plain_len: self.plain_len(),
+            compressed: self.is_converted().then_some(compressed),
         }
-        let mut plain = PackBuf::with_capacity(self.plain_len());
-        for stored in pack.iter() {
-            decode(stored, compressed).with_bytes(|text| plain.push_back(text));
-        }
-        Cow::Owned(plain.into_vec())
     }
 
     /// Gives the elements the forms that a converter chooses.
@@ -257,11 +329,7 @@ impl ListChunk {
     }
 
     /// Makes this a converted chunk, in which the elements with these indexes have new forms.
-    pub(super) fn rebuild(
-        &mut self,
-        forms: Vec<(usize, NewForm)>,
-        compressed: &mut CompressedElements,
-    ) {
+    fn rebuild(&mut self, forms: Vec<(usize, NewForm)>, compressed: &mut CompressedElements) {
         let mut new = Self {
             pack: PackBuf::with_capacity(self.pack.bytes_len()),
             count: self.count,
@@ -309,7 +377,7 @@ impl ListChunk {
         );
         assert_eq!(self.pack.as_pack().len(), self.count());
         assert!(self.count > 0, "an empty chunk");
-        assert_eq!(self.plain_pack(compressed).len(), self.plain_len());
+        assert_eq!(self.as_ref(compressed).plain_pack().len(), self.plain_len());
     }
 }
 

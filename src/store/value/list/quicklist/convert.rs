@@ -1,8 +1,10 @@
 //! Conversion of the elements of a list, one chunk at a time. The elements stay the same, so no
 //! tracker sees it.
 
+use std::ops::Range;
+
 use super::QuickList;
-use super::chunk::{ListChunk, new_forms};
+use super::chunk::{NewChunk, new_forms};
 use crate::value::compressed::{CompressedElements, Compressible, Converter};
 use crate::value::listpack::{Element, Pack, PackBuf};
 use larder_base::rng::Rng;
@@ -23,10 +25,11 @@ impl QuickList {
             is_listpack: true,
             ..Self::default()
         };
-        let mut chunk = ListChunk::of(PackBuf::from_pack(pack));
-        chunk.rebuild(forms, &mut list.compressed);
         list.chunks.reserve_exact(1);
-        list.put_chunk(0, chunk);
+        list.push_chunk(NewChunk {
+            plain: PackBuf::from_pack(pack),
+            forms,
+        });
         Some(list)
     }
 
@@ -42,10 +45,12 @@ impl QuickList {
     /// The same for a removal. If the chunk at the position goes, its elements may have joined the
     /// one before, so the pass steps back.
     #[inline]
-    pub(super) fn follow_removal(&mut self, number: usize) {
-        let position = self.compressed.position();
-        if position > 0 && number as u64 <= position {
-            self.compressed.set_position(position - 1);
+    pub(super) fn follow_removal(&mut self, numbers: Range<usize>) {
+        let position = self.compressed.position() as usize;
+        if position > 0 && numbers.start <= position {
+            let before = (position + 1).max(numbers.end) - numbers.len();
+            self.compressed
+                .set_position(before.saturating_sub(1) as u64);
         }
     }
 }

@@ -7,14 +7,12 @@
 //! An edit may carry only some of the new chunks. The copy then lacks the others until a later edit
 //! brings them. A migration sends a large list in this way.
 
-use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use super::{ListChunk, QuickList};
+use super::{ChunkRef, ListChunk, NewChunk, QuickList};
 use crate::value::compressed::CompressedElements;
 use crate::value::dirty_elements::{Tracker, TrackerId};
-use crate::value::listpack::{Pack, PackBuf};
 
 /// Most ranges of unchanged chunks. Beyond it, the shortest one is sent again.
 const RANGES_MAX: usize = 1024;
@@ -26,7 +24,7 @@ pub(crate) enum EditStep<'a> {
     Skip(usize),
     /// Keep this much of the copy.
     Keep(usize),
-    Add(Pack<'a>),
+    Add(ChunkRef<'a>),
 }
 
 /// Chunks that a copy has, and that have not changed since it got them.
@@ -80,9 +78,8 @@ impl CopyState {
                 return;
             }
             let chunk = &chunks[number];
-            let plain = chunk.plain_pack(compressed);
-            *left_bytes = left_bytes.saturating_sub(plain.len());
-            visit(EditStep::Add(Pack::from_trusted(&plain)));
+            *left_bytes = left_bytes.saturating_sub(chunk.plain_len());
+            visit(EditStep::Add(chunk.as_ref(compressed)));
             self.append(number..number + 1, chunk.count());
         }
     }
@@ -114,14 +111,14 @@ impl CopyState {
         }
     }
 
-    /// Adapts the ranges before an excluded chunk is removed.
-    fn remove(&mut self, number: usize) {
+    /// Adapts the ranges before excluded chunks are removed.
+    fn remove(&mut self, numbers: &Range<usize>) {
         for kept in self
             .kept
             .iter_mut()
-            .filter(|kept| kept.chunks.start > number)
+            .filter(|kept| kept.chunks.start >= numbers.end)
         {
-            kept.chunks = kept.chunks.start - 1..kept.chunks.end - 1;
+            kept.chunks = kept.chunks.start - numbers.len()..kept.chunks.end - numbers.len();
         }
     }
 
@@ -179,11 +176,13 @@ impl QuickList {
         }
     }
 
-    /// Records that a chunk is about to be removed.
-    pub(super) fn mark_removed(&mut self, number: usize) {
+    /// Records that chunks are about to be removed.
+    pub(super) fn mark_removed(&mut self, numbers: Range<usize>) {
         for copy in self.trackers.iter_mut() {
-            copy.exclude(&self.chunks, number);
-            copy.remove(number);
+            for number in numbers.clone() {
+                copy.exclude(&self.chunks, number);
+            }
+            copy.remove(&numbers);
         }
     }
 
@@ -206,14 +205,14 @@ impl QuickList {
 
     /// Notes that the copy of [`Tracker::Copy`] has only the first chunk, and returns that chunk.
     /// `None` if there is no such tracker.
-    pub fn begin_copy(&mut self) -> Option<Cow<'_, [u8]>> {
+    pub(crate) fn begin_copy(&mut self) -> Option<ChunkRef<'_>> {
         let copy = self
             .trackers
             .get_mut(self.trackers.tracker(Tracker::Copy)?)?;
         let first = self.chunks.front()?;
         *copy = CopyState::default();
         copy.append(0..1, first.count());
-        Some(first.plain_pack(&self.compressed))
+        Some(first.as_ref(&self.compressed))
     }
 
     /// Number of chunks that a copy lacks, plus one if it has elements to drop. `None` if the
@@ -318,11 +317,12 @@ impl EditApplier<'_> {
         fits
     }
 
-    /// Inserts the elements of a listpack, as one chunk.
-    pub(crate) fn add(&mut self, pack: PackBuf) {
+    /// Inserts a chunk.
+    pub(crate) fn add(&mut self, chunk: NewChunk) {
         let number = self.list.boundary(self.position);
         let before = self.list.len;
-        self.list.put_chunk(number, ListChunk::of(pack));
+        let chunk = chunk.adopt(&mut self.list.compressed);
+        self.list.put_chunk(number, chunk);
         self.position += self.list.len - before;
     }
 

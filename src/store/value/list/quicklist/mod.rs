@@ -11,6 +11,7 @@ mod chunk;
 mod convert;
 mod edit;
 
+pub(crate) use crate::value::list::quicklist::chunk::{ChunkRef, NewChunk};
 pub(crate) use crate::value::list::quicklist::edit::{EditApplier, EditStep};
 
 use super::{ChunkLimit, ListEnd, take_end};
@@ -22,8 +23,8 @@ use crate::value::list::quicklist::chunk::{ListChunk, decode};
 use crate::value::list::quicklist::edit::CopyState;
 use crate::value::listpack::{self, Element, Needle, Pack, PackBuf, PackOffset};
 use crate::value::relocator::{Paused, Relocator};
-use std::borrow::Cow;
 use std::collections::VecDeque;
+use std::ops::Range;
 
 /// A list of several listpacks.
 #[derive(Clone, Debug, Default)]
@@ -59,18 +60,18 @@ impl QuickList {
             + self.compressed.heap_bytes()
     }
 
-    /// Appends a listpack as a chunk. An empty one is ignored.
-    pub(crate) fn push_chunk(&mut self, pack: PackBuf) {
-        self.put_chunk(self.chunks.len(), ListChunk::of(pack));
+    /// Appends a chunk. An empty one is ignored.
+    pub(crate) fn push_chunk(&mut self, chunk: impl Into<NewChunk>) {
+        let chunk = chunk.into().adopt(&mut self.compressed);
+        self.put_chunk(self.chunks.len(), chunk);
     }
 
     pub(super) fn chunk_count(&self) -> usize {
         self.chunks.len()
     }
 
-    /// The listpack of a chunk, with plain elements.
-    pub(super) fn plain_pack(&self, number: usize) -> Cow<'_, [u8]> {
-        self.chunks[number].plain_pack(&self.compressed)
+    pub(super) fn chunk(&self, number: usize) -> ChunkRef<'_> {
+        self.chunks[number].as_ref(&self.compressed)
     }
 
     /// Whether there is only one chunk, which is within `limit` with `count` more elements of
@@ -407,6 +408,10 @@ impl QuickList {
         let Some((mut number, mut inner)) = self.locate(start) else {
             return;
         };
+
+        // Only the first and the last chunk can keep elements. Those between them go in one pass.
+        let first_emptied = number + usize::from(inner > 0);
+        let mut emptied = 0;
         while left > 0 {
             let removed = self.edit_chunk(number, |chunk, compressed| {
                 let here = left.min(chunk.count() - inner);
@@ -425,10 +430,13 @@ impl QuickList {
             };
             left -= removed;
             self.len -= removed;
-            if !self.drop_if_empty(number) {
-                number += 1;
-            }
+            emptied += usize::from(self.chunks[number].count == 0);
+            number += 1;
             inner = 0;
+        }
+
+        if emptied > 0 {
+            self.remove_chunks(first_emptied..first_emptied + emptied);
         }
     }
 
@@ -525,15 +533,25 @@ impl QuickList {
     }
 
     fn take_chunk(&mut self, number: usize) -> Option<ListChunk> {
-        self.mark_removed(number);
-        let chunk = self.chunks.remove(number)?;
-        self.follow_removal(number);
-        self.len -= chunk.count();
-        self.pack_bytes -= chunk.pack.capacity_bytes();
+        self.chunks.get(number)?;
+        self.remove_chunks(number..number + 1)
+    }
+
+    /// Removes consecutive chunks, and returns the last one.
+    fn remove_chunks(&mut self, numbers: Range<usize>) -> Option<ListChunk> {
+        self.mark_removed(numbers.clone());
+        self.follow_removal(numbers.clone());
+
+        let mut last = None;
+        for chunk in self.chunks.drain(numbers) {
+            self.len -= chunk.count();
+            self.pack_bytes -= chunk.pack.capacity_bytes();
+            last = Some(chunk);
+        }
         if self.chunks.len() * 4 <= self.chunks.capacity() {
             self.chunks.shrink_to(self.chunks.len() * 2);
         }
-        Some(chunk)
+        last
     }
 
     fn drop_if_empty(&mut self, number: usize) -> bool {

@@ -1,0 +1,105 @@
+//! Compares a large list or hash with its copy, page by page. The target may keep it compressed,
+//! and then has no room for its DUMP.
+
+use anyhow::bail;
+use redis_protocol::resp2::types::OwnedFrame;
+
+use larder_persistence::redis::replicaof::network::NetworkTarget;
+use larder_persistence::redis::replicaof::target::{ImportTarget, Request};
+use larder_store::value::hash::HashRef;
+use larder_store::value::list::ListRef;
+
+/// Approximate bytes of one page.
+const PAGE_BYTES: usize = 256 * 1024;
+/// Bytes that an element adds to a page beside its own.
+const ELEMENT_BYTES: usize = 32;
+
+/// A key of the target.
+pub(super) struct CopiedKey<'a> {
+    pub target: &'a mut NetworkTarget,
+    pub db: u64,
+    pub key: &'a [u8],
+}
+
+impl CopiedKey<'_> {
+    /// Runs a command on the key. A key of another type gives null.
+    fn call(&mut self, name: &str, args: &[&[u8]]) -> anyhow::Result<OwnedFrame> {
+        let words = [&[name.as_bytes(), self.key], args].concat();
+        let request = Request::for_key(self.target.spread(), self.db, &words);
+        match self.target.run(&[request])?.remove(0) {
+            OwnedFrame::Error(text) if text.starts_with("WRONGTYPE") => Ok(OwnedFrame::Null),
+            OwnedFrame::Error(text) => bail!("the target refuses to read a key: {text}"),
+            reply => Ok(reply),
+        }
+    }
+
+    pub(super) fn expires(&mut self) -> anyhow::Result<bool> {
+        Ok(matches!(self.call("PTTL", &[])?, OwnedFrame::Integer(0..)))
+    }
+
+    pub(super) fn equals_list(&mut self, list: ListRef<'_>) -> anyhow::Result<bool> {
+        let mut start = 0;
+        for page in pages(list.iter(), |element| element.len()) {
+            let range = [start, start + page.len() - 1].map(|index| index.to_string());
+            start += page.len();
+
+            let expected = page.iter().map(|it| OwnedFrame::BulkString(it.to_vec()));
+            let reply = self.call("LRANGE", &range.each_ref().map(String::as_bytes))?;
+            if reply != OwnedFrame::Array(expected.collect()) {
+                return Ok(false);
+            }
+        }
+        Ok(self.call("LLEN", &[])? == OwnedFrame::Integer(list.len() as i64))
+    }
+
+    /// The copy may have or lack the fields that expire until `horizon_ms`, which moves on.
+    pub(super) fn equals_hash(
+        &mut self,
+        hash: HashRef<'_>,
+        horizon_ms: impl Fn() -> u64,
+    ) -> anyhow::Result<bool> {
+        let mut fields = Vec::new();
+        hash.for_each_unexpired(horizon_ms(), |name, value| fields.push((name, value)));
+
+        for page in pages(fields.into_iter(), |(name, value)| name.len() + value.len()) {
+            let names: Vec<_> = page.iter().map(|(name, _)| name.to_vec()).collect();
+            let names: Vec<_> = names.iter().map(Vec::as_slice).collect();
+
+            let OwnedFrame::Array(copies) = self.call("HMGET", &names)? else {
+                return Ok(false);
+            };
+            for ((name, (_, value)), copy) in names.iter().zip(&page).zip(copies) {
+                if copy != OwnedFrame::BulkString(value.to_vec())
+                    && hash.get(name, horizon_ms()).is_some()
+                {
+                    return Ok(false);
+                }
+            }
+        }
+
+        // At time 0 no field has expired.
+        let most = hash.len(0) as i64;
+        let least = hash.len(horizon_ms()) as i64;
+        Ok(
+            matches!(self.call("HLEN", &[])?, OwnedFrame::Integer(count) if (least..=most).contains(&count)),
+        )
+    }
+}
+
+/// Groups items into pages, none of which is empty.
+fn pages<T>(
+    mut items: impl Iterator<Item = T>,
+    bytes_of: impl Fn(&T) -> usize,
+) -> impl Iterator<Item = Vec<T>> {
+    std::iter::from_fn(move || {
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        while bytes < PAGE_BYTES
+            && let Some(item) = items.next()
+        {
+            bytes += bytes_of(&item) + ELEMENT_BYTES;
+            page.push(item);
+        }
+        (!page.is_empty()).then_some(page)
+    })
+}

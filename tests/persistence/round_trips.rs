@@ -1,0 +1,197 @@
+//! Collections that fit only compressed leave a server on each way, and come back.
+
+use std::fs;
+
+use support::data::{larder, start_loaded, wait_for_info};
+use support::documents::{Kind, Shape, count};
+use support::files::directory;
+use support::frame::Frame;
+use support::huge_keys::{
+    Filling, compressed_bytes, digests, limit, limit_bytes, promised_peak_bytes, settled_bytes,
+};
+use support::limits::peak_bytes;
+use support::server::Server;
+
+/// A server that loses no key by eviction.
+fn start(flags: &[&str]) -> Server {
+    let own = ["--maxmemory", &limit(), "--maxmemory-policy", "noeviction"];
+    start_loaded(&[&own, flags].concat())
+}
+
+fn assert_survives_each_way(filling: Filling) {
+    let (_dir, dir) = directory();
+    let [restart_file, snapshot, export] =
+        ["dump.rdb.restart", "dump.rdb", "export.rdb"].map(|name| format!("{dir}/{name}"));
+
+    let mut original = start(&["--dir", &dir]);
+    let mut client = original.connect();
+    filling.write(&mut client);
+    let bytes = compressed_bytes(&mut client);
+    let expected = digests(&mut client);
+
+    let check = |way: &str, server: &Server| {
+        let peak = peak_bytes(server.pid());
+        assert!(peak <= promised_peak_bytes(), "{way}: a peak of {peak}");
+        let mut client = server.connect();
+        assert_eq!(digests(&mut client), expected, "{way}");
+        let now = settled_bytes(&mut client);
+        println!("{filling:?}, {way}: {now} of {bytes} bytes, and a peak of {peak}");
+        let state = client.line("INFO compression").text();
+        assert!(
+            now <= bytes + bytes / 10,
+            "{way}: {now} of {bytes}\n{state}"
+        );
+        client.check_all("SET more 1 => OK\nDEL more => 1");
+    };
+    let import = |way: &str, source: &[&str]| {
+        let server = start(&[]);
+        let imported = larder(server.address(), &[&["import"], source].concat());
+        assert!(imported.status.success(), "{way}: {}", imported.all());
+        check(way, &server);
+    };
+
+    let exported = larder(original.address(), &["export", &export]);
+    assert!(exported.status.success(), "{}", exported.all());
+    check("the export", &original);
+    import("the import of the export", &[&export]);
+
+    assert!(original.terminate().success());
+    let file_bytes = fs::metadata(&restart_file).expect("a file").len() as usize;
+    println!("{filling:?}: a restart file of {file_bytes} bytes");
+    assert!(file_bytes <= bytes + bytes / 5, "{file_bytes} of {bytes}");
+    import("the import of the restart file", &[&restart_file]);
+
+    let restarted = start(&["--dir", &dir]);
+    check("the restart file", &restarted);
+    drop(restarted);
+
+    let (_other, other) = directory();
+    fs::rename(&export, format!("{other}/dump.rdb")).expect("a file");
+    assert!(!fs::exists(&snapshot).expect("a directory"));
+    check("dump.rdb", &start(&["--dir", &other]));
+
+    let Some(redis) = Server::start_redis(&["--dir", &other, "--repl-diskless-sync-delay", "0"])
+    else {
+        return;
+    };
+    wait_for_info(&mut redis.connect(), "loading", "0");
+    let url = format!("redis://{}", redis.address());
+    import("the live import", &[&url, "--cut-over"]);
+}
+
+#[test]
+fn a_queue_survives_each_way() {
+    assert_survives_each_way(Filling::Queue);
+}
+
+#[test]
+fn a_hash_survives_each_way() {
+    assert_survives_each_way(Filling::Hash);
+}
+
+#[test]
+fn unlike_collections_survive_each_way() {
+    assert_survives_each_way(Filling::Unlike);
+}
+
+#[test]
+fn a_second_kind_of_jobs_gets_a_training_before_it_is_refused() {
+    for policy in ["noeviction", "allkeys-lru"] {
+        let server = Server::start(&["--maxmemory", "16mb", "--maxmemory-policy", policy]);
+        let mut client = server.connect();
+        client.check("PREFIX SET page: EVICT no", "OK");
+
+        Shape::OneList.write(&mut client, Kind::Order, 0..30_000);
+        Shape::OneList.write(&mut client, Kind::Page, 0..30_000);
+        client.check("LLEN page:0", "30000");
+    }
+}
+
+#[test]
+fn an_import_that_fails_halfway_keeps_the_old_value_and_frees_its_parts() {
+    let (_dir, dir) = directory();
+    let file = format!("{dir}/export.rdb");
+    let source = Server::start(&[]);
+    Shape::OneList.write(&mut source.connect(), Kind::Order, 0..20_000);
+    assert!(
+        larder(source.address(), &["export", &file])
+            .status
+            .success()
+    );
+
+    let flags = "--maxmemory 8mb --maxmemory-policy noeviction --compression no";
+    let target = Server::start(&Vec::from_iter(flags.split(' ')));
+    let mut client = target.connect();
+    client.check("RPUSH order:0 old", "1");
+    let imported = larder(target.address(), &["import", &file]);
+
+    assert!(!imported.status.success(), "{}", imported.all());
+    assert!(imported.all().contains("too small"), "{}", imported.all());
+    client.check_all("LRANGE order:0 0 -1 => [\"old\"]\nDBSIZE => 1");
+    assert!(count(&mut client, "used_memory_dataset") < limit_bytes() / 8);
+}
+
+#[test]
+fn a_full_cache_takes_a_file_and_names_its_evictions() {
+    let (_dir, dir) = directory();
+    let file = format!("{dir}/export.rdb");
+    let source = Server::start(&[]);
+    Kind::Order.write(&mut source.connect(), 0..20_000);
+    assert!(
+        larder(source.address(), &["export", &file])
+            .status
+            .success()
+    );
+
+    let target = Server::start(&["--maxmemory", "8mb", "--compression", "no"]);
+    let imported = larder(target.address(), &["import", &file]);
+
+    assert!(imported.status.success(), "{}", imported.all());
+    assert!(
+        imported.stdout.contains("has evicted"),
+        "{}",
+        imported.all()
+    );
+    assert!(Kind::Order.verify(&mut target.connect(), 0..20_000) > 5_000);
+}
+
+#[test]
+fn parts_are_hidden_until_the_last_and_never_mix() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    client.check_all("RPUSH ab a b => 2\nRPUSH c c => 1\nSADD set c => 1\nSET key old => OK");
+    let [ab, c, set] = ["ab", "c", "set"].map(|key| client.cmd(&["DUMP", key]));
+    let restore = |payload: &Frame, part: &str| {
+        let Frame::Bulk(payload) = payload else {
+            panic!("{payload}");
+        };
+        let mut words = vec![&b"RESTORE"[..], b"key", b"0", payload, b"REPLACE", b"PART"];
+        words.extend(part.split(' ').map(str::as_bytes));
+        server.connect().cmd(&words).to_string()
+    };
+
+    for (payload, part) in [(&c, "2 1 LAST"), (&c, "1 2 LAST"), (&set, "1 1 LAST")] {
+        assert_eq!(restore(&ab, "1 0 MORE"), "OK");
+        assert!(restore(payload, part).contains("send all parts again"));
+        client.check("GET key", "\"old\"");
+    }
+
+    // A client repeats a part whose reply it has lost.
+    for (payload, part) in [(&ab, "1 0 MORE"), (&c, "1 1 MORE"), (&c, "1 1 MORE")] {
+        assert_eq!(restore(payload, part), "OK");
+        client.check("GET key", "\"old\"");
+    }
+    assert_eq!(restore(&ab, "1 2 LAST"), "OK");
+    client.check("LRANGE key 0 -1", "[\"a\", \"b\", \"c\", \"a\", \"b\"]");
+}
+
+#[test]
+fn copy_evicts_other_keys_than_its_source() {
+    let server = Server::start(&["--maxmemory", "32mb", "--compression", "no"]);
+    let mut client = server.connect();
+    Shape::OneList.write(&mut client, Kind::Order, 0..18_000);
+    Kind::Page.write(&mut client, 0..20_000);
+    assert_eq!(count(&mut client, "evicted_keys"), 0);
+
+    client.check_all("COPY order:0 copy => 1\nLLEN copy => 18000");
+}
