@@ -187,11 +187,11 @@ fn parts_are_hidden_until_the_last_and_never_mix() {
 
 #[test]
 fn copy_evicts_other_keys_than_its_source() {
-    let server = Server::start(&["--maxmemory", "32mb", "--compression", "no"]);
+    let server = Server::start(&["--maxmemory", "64mb", "--compression", "no"]);
     let mut client = server.connect();
-    Shape::OneList.write(&mut client, Kind::Order, 0..18_000);
-    Kind::Page.write(&mut client, 0..20_000);
+    Shape::OneList.write(&mut client, Kind::Order, 0..43_000);
+    Kind::Page.write(&mut client, 0..42_000);
     assert_eq!(count(&mut client, "evicted_keys"), 0);
 
-    client.check_all("COPY order:0 copy => 1\nLLEN copy => 18000");
+    client.check_all("COPY order:0 copy => 1\nLLEN copy => 43000");
 }

@@ -10,7 +10,7 @@ use crate::limits::MEGABYTE;
 use crate::nightly::is_nightly;
 use crate::server::wait_until;
 
-/// Documents for each megabyte of the limit. They take about two thirds of it.
+/// Documents for each megabyte of the limit. Their plain form is three times the limit.
 const DOCUMENTS_PER_MEGABYTE: usize = 4_500;
 
 pub fn limit_bytes() -> usize {
