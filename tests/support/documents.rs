@@ -402,7 +402,18 @@ pub fn count(client: &mut Client, field: &str) -> usize {
 /// Waits until no training or sweep runs, and exactly this many values are compressed.
 #[track_caller]
 pub fn wait_until_compressed(client: &mut Client, values: usize) {
-    wait_until(&format!("{values} values are compressed"), || {
-        info(client, "compression_state") == "on" && count(client, "compressed_values") == values
-    });
+    let mut is_done = false;
+    let mut most = 0;
+
+    // An idle server sweeps with a small share of its time, so only a standstill is a failure.
+    while !is_done {
+        let before = most;
+        wait_until(&format!("{values} values are compressed"), || {
+            let is_on = info(client, "compression_state") == "on";
+            let compressed = count(client, "compressed_values");
+            is_done = is_on && compressed == values;
+            most = most.max(compressed);
+            is_done || most > before
+        });
+    }
 }
