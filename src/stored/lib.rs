@@ -1,7 +1,7 @@
 //! The formats of all that a server keeps in `dir`, and their versions.
 //!
-//! - [`format`]: the versions, and the encoding of state with the names of its fields
-//! - [`file`]: the small files that hold a node's state
+//! - `format`: the versions, and the encoding of state with the names of its fields
+//! - `file`: the small files that hold a node's state
 //! - `older`: converts the older versions. No other code knows them.
 //!
 //! What a commit of main has stored must open whole in each later one. `tests/persistence/formats`
@@ -10,7 +10,7 @@
 //!
 //! # Changing a format
 //!
-//! 1. Raise its version in [`format`]. An earlier program then refuses the file, and does not drop
+//! 1. Raise its version in `format`. An earlier program then refuses the file, and does not drop
 //!    what it cannot understand.
 //! 2. Give a new field `#[serde(default)]`. That is all, also for a new variant, or for a field
 //!    that goes. Any other change needs a conversion in `older`.
