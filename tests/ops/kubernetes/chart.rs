@@ -155,6 +155,8 @@ impl Release {
         let lines = printed
             .stdout
             .lines()
+            // A default is a comment without a space.
+            .map(|line| line.strip_prefix('#').unwrap_or(line))
             .filter_map(|line| line.split_once(" = "));
         lines
             .map(|(name, value)| (name.to_owned(), value.trim_matches('"').to_owned()))

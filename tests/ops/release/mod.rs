@@ -110,7 +110,7 @@ fn the_package_is_complete_and_its_unit_is_hardened() {
     let config = run("root/usr/bin/larder root/etc/larder/larder.toml --print-config");
     assert_contains(
         &config,
-        &["\ndir = \"/var/lib/larder\"", "\nbind = [\"127.0.0.1\""],
+        &["\ndir = \"/var/lib/larder\"", "bind = [\"127.0.0.1\""],
     );
     // The examples in the comments are valid, too. Their files with secrets do not exist here.
     run("sed 's/^#\\([a-z]\\)/\\1/; s|/etc/larder/[a-z-]*\"|secret\"|' root/etc/larder/larder.toml >all.toml

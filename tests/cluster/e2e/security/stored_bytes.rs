@@ -2,6 +2,7 @@
 //! server. Neither RESTORE nor an RDB file does.
 
 use std::fs;
+use std::process::Command;
 
 use larder::rdb::value_dump::append_footer;
 use larder::rdb::version::RdbVersion;
@@ -9,11 +10,12 @@ use larder::rdb::writer::SnapshotWriter;
 use larder::store::compression::dictionary_exchange::{DICTIONARY_FIELD, Dictionaries};
 use larder::store::snapshot::records::{KeyMeta, RecordBuffer};
 use larder::store::value::rdb::{kind, opcode, put_text};
-use support::data::start_loaded;
 use support::documents::{count, info};
 use support::files::directory;
 use support::frame::Frame;
+use support::program::larder_path;
 use support::server::Server;
+use support::tool;
 
 /// The payload of a string of five bytes with the dictionary number 0. It has not shrunk.
 const PAYLOAD: &[u8] = b"\x05\x00\x00value";
@@ -43,12 +45,21 @@ fn assert_untouched(server: &Server) {
     assert_eq!(count(&mut client, "compression_dictionaries"), 0);
 }
 
-/// Starts a server with an RDB file, which must bring in nothing.
+/// Starts a server with an RDB file, which must bring in nothing. An intact file is loaded whole or
+/// not at all, so the start fails.
 #[track_caller]
-fn assert_ignored(file: &[u8]) {
+fn assert_refused(file: &[u8]) {
     let (_dir, dir) = directory();
     fs::write(format!("{dir}/dump.rdb"), file).expect("a file");
-    assert_untouched(&start_loaded(&["--dir", &dir, "--compression", "yes"]));
+
+    let mut command = Command::new(larder_path());
+    command.args(["--port", "0", "--metrics-port", "0", "--compression", "yes"]);
+    let ended = tool::run(command.args(["--dir", &dir]), b"");
+
+    let output = ended.all();
+    assert_eq!(ended.status.code(), Some(1), "{output}");
+    assert!(output.contains("loaded 0 keys"), "{output}");
+    assert!(!output.contains("goes on with the dictionary"), "{output}");
 }
 
 #[test]
@@ -79,7 +90,7 @@ fn an_rdb_file_of_another_program_brings_in_no_dictionary_and_no_compressed_valu
     // A checksum of 0 is not verified.
     file.extend([0; 8]);
 
-    assert_ignored(&file);
+    assert_refused(&file);
 }
 
 /// Anybody can write the sections of Larder's files, so they do not make a restart file.
@@ -92,5 +103,5 @@ fn an_rdb_file_with_sections_brings_in_no_dictionary_and_no_compressed_value() {
         .expect("memory");
     records.push(KeyMeta::default(), b"key", put_value);
 
-    assert_ignored(&writer.finish(&mut records).expect("memory").0);
+    assert_refused(&writer.finish(&mut records).expect("memory").0);
 }
