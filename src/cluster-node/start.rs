@@ -233,7 +233,7 @@ async fn start_tasks(
     );
 
     let dir = config.dir.as_deref();
-    let known_cluster = data_dir::load_cluster_id(dir)?;
+    let known_cluster = data_dir::recover_cluster_id(dir, config.saved.as_ref())?;
     if let Some((dir, saved)) = dir.zip(config.saved.as_ref())
         && known_cluster == Some(saved.table.cluster)
     {

@@ -51,7 +51,8 @@ pub fn check(dir: &Path, saved: Option<&SavedNode>) -> Result<SlotTable, DataDir
     if state.is_none() && was_member && !saved.is_some_and(SavedNode::was_only_member) {
         return Err(DataDirError::Missing(RAFT_STATE.path(dir)));
     }
-    if cluster.is_none() && saved.is_some() {
+    let node = state.as_ref().map(|state| state.node);
+    if cluster.is_none() && saved.is_some_and(|saved| node != Some(saved.id)) {
         return Err(DataDirError::Missing(CLUSTER_ID.path(dir)));
     }
 
@@ -74,9 +75,27 @@ pub(crate) fn save_promise(dir: Option<&Path>, promise: PersistedState) -> Resul
 }
 
 /// Reads the cluster id that an earlier process of this node has saved.
-pub(crate) fn load_cluster_id(dir: Option<&Path>) -> Result<Option<ClusterId>, FileError> {
+fn load_cluster_id(dir: Option<&Path>) -> Result<Option<ClusterId>, FileError> {
     let saved: Option<SavedClusterId> = dir.map_or(Ok(None), |dir| CLUSTER_ID.read(dir))?;
     Ok(saved.map(|saved| saved.cluster))
+}
+
+/// Returns the cluster of an earlier process of this node. A process that stopped just as it joined
+/// has named it only in its snapshot, so the id is saved now. [`check`] must have accepted `saved`.
+pub(crate) fn recover_cluster_id(
+    dir: Option<&Path>,
+    saved: Option<&SavedNode>,
+) -> Result<Option<ClusterId>, FileError> {
+    if let Some(cluster) = load_cluster_id(dir)? {
+        return Ok(Some(cluster));
+    }
+
+    let cluster = saved.map(|saved| saved.table.cluster);
+    let Some(cluster) = cluster.filter(|cluster| cluster.is_bootstrapped()) else {
+        return Ok(None);
+    };
+    save_cluster_id(dir, cluster)?;
+    Ok(Some(cluster))
 }
 
 /// Saves the id of the cluster that this node belongs to.

@@ -144,15 +144,15 @@ fn a_server_refuses_files_of_a_later_version_and_keys_without_their_database() {
 #[test]
 fn a_missing_file_ends_the_start_unless_the_cluster_restores_it() {
     let sample = released_cluster();
-    for name in ["cluster.state", "cluster.id"] {
-        let mut cluster = sample.cluster();
-        fs::remove_file(data_dir(&cluster, 0).join(name)).expect("a file");
-        assert_node_refused(&mut cluster, 0, &[], &[name, "is missing"]);
-    }
+    let mut cluster = sample.cluster();
+    fs::remove_file(data_dir(&cluster, 0).join("cluster.state")).expect("a file");
+    assert_node_refused(&mut cluster, 0, &[], &["cluster.state", "is missing"]);
 
+    // A node that stops just as it joins has no `cluster.id` yet.
     let mut cluster = sample.cluster();
     for node in 0..NODES {
         for name in [
+            "cluster.id",
             "cluster.users",
             "prefix.rules",
             "cluster.losses",
