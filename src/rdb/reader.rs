@@ -4,11 +4,13 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 
-use crate::item::{self, Format, FormatError, HEADER_BYTES, Item};
-use crate::skip;
+use crate::item::{self, Format, FormatError, HEADER_BYTES, Item, RESTART_HEADER};
+use crate::{expansion, skip};
 use larder_base::crc64::continue_crc64;
 use larder_store::staging::PartNumber;
-use larder_store::value::rdb::{MalformedValue, RdbReader, put_length};
+use larder_store::value::rdb::{
+    MalformedValue, RdbReader, opcode, put_length, put_text, stream_end,
+};
 
 /// Bytes of one read.
 const READ_BYTES: usize = 256 * 1024;
@@ -123,8 +125,8 @@ impl<R: Read> BatchReader<R> {
         })
     }
 
-    /// Splits each large list, set, sorted set and hash into [parts](Batch::part). The limit for an
-    /// item then applies to their elements.
+    /// Splits each large collection into [parts](Batch::part). The limit for an item then applies to
+    /// their elements. The last part of a stream has its metadata and groups, and no entries.
     pub fn in_parts(self) -> Self {
         Self {
             splits_keys: true,
@@ -181,7 +183,10 @@ impl<R: Read> BatchReader<R> {
 
     /// Reads to the end of the value that begins at `start`, or begins to split it.
     fn read_value(&mut self, kind: u8, start: usize) -> Result<(), ReadError> {
-        let Some(prefix_bytes) = skip::bytes_before_count(kind).filter(|_| self.splits_keys) else {
+        let prefix_bytes = skip::bytes_before_count(kind)
+            .or(skip::is_divisible_stream(kind).then_some(0))
+            .filter(|_| self.splits_keys);
+        let Some(prefix_bytes) = prefix_bytes else {
             return self.scan(start, |value| skip::value(value, kind)).map(drop);
         };
 
@@ -197,8 +202,9 @@ impl<R: Read> BatchReader<R> {
                 elements_left: count,
                 next_index: 0,
             });
+            return Ok(());
         }
-        Ok(())
+        self.scan(start, |value| skip::value(value, kind)).map(drop)
     }
 
     fn next_part(&mut self, mut key: SplitKey) -> Result<Batch, ReadError> {
@@ -207,9 +213,19 @@ impl<R: Read> BatchReader<R> {
         put_length(&mut bytes, count);
         bytes.append(&mut self.take(end));
 
+        let mut is_last = count == key.elements_left;
+        if skip::is_divisible_stream(key.kind) {
+            is_last = count == 0;
+            let end = match is_last {
+                true => self.take_stream_end(key.kind)?,
+                false => stream_end(key.kind, &bytes[key.head.len()..]),
+            };
+            bytes.extend(end);
+        }
+
         let part = PartNumber {
             index: key.next_index,
-            is_last: count == key.elements_left,
+            is_last,
         };
         key.elements_left -= count;
         key.next_index += 1;
@@ -221,6 +237,17 @@ impl<R: Read> BatchReader<R> {
             bytes,
             part: Some(part),
         })
+    }
+
+    /// Takes what follows the nodes of a stream, as the end of a stream without entries.
+    fn take_stream_end(&mut self, kind: u8) -> Result<Vec<u8>, ReadError> {
+        let (_, start) = self.scan(0, |length| length.number())?;
+        let ((), end) = self.scan(start, |rest| skip::stream_after_length(rest, kind))?;
+
+        let mut bytes = Vec::new();
+        put_length(&mut bytes, 0);
+        bytes.extend_from_slice(&self.take(end)[start..]);
+        Ok(bytes)
     }
 
     /// Reads the elements of one part, `most` at most. Returns their number and their end.
@@ -302,6 +329,41 @@ impl<R: Read> BatchReader<R> {
             Err(FormatError::Checksum.into())
         }
     }
+}
+
+/// Whether the body of a DUMP payload is a collection of more than one part.
+pub fn is_large_collection(body: &[u8]) -> bool {
+    let is_divisible =
+        |kind: &u8| skip::bytes_before_count(*kind).is_some() || skip::is_divisible_stream(*kind);
+    body.first().is_some_and(is_divisible) && body.len() + expansion::of_value(body) > PART_BYTES
+}
+
+/// Reads the body of a DUMP payload [in parts](BatchReader::in_parts), as the only key of a file.
+///
+/// # Errors
+/// The body is empty.
+pub fn parts_of_key(
+    db: u64,
+    name: &[u8],
+    body: &[u8],
+    expires_at_ms: Option<u64>,
+) -> Result<BatchReader<impl Read>, ReadError> {
+    let (kind, value) = body.split_first().ok_or(FormatError::Truncated)?;
+
+    let mut head = RESTART_HEADER.to_vec();
+    head.push(opcode::SELECT_DB);
+    put_length(&mut head, db);
+    if let Some(expires_at_ms) = expires_at_ms {
+        head.push(opcode::EXPIRY_MS);
+        head.extend(expires_at_ms.to_le_bytes());
+    }
+    head.push(*kind);
+    put_text(&mut head, name);
+
+    // Zeros stand for a file without a checksum.
+    let end = [opcode::END].as_slice().chain(io::repeat(0));
+    let file = io::Cursor::new(head).chain(value).chain(end);
+    Ok(BatchReader::open(file, usize::MAX)?.in_parts())
 }
 
 /// The unread bytes of a reader from some position on, and then those of its source.

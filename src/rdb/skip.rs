@@ -44,7 +44,10 @@ pub(super) fn value(
         | kind::STREAM_LISTPACKS_2
         | kind::STREAM_LISTPACKS_3
         | kind::STREAM_LISTPACKS_4
-        | kind::STREAM_LISTPACKS_5 => stream(reader, kind),
+        | kind::STREAM_LISTPACKS_5 => {
+            each(reader, pair)?;
+            numbers(reader, 1).and_then(|()| stream_after_length(reader, kind))
+        }
         // Strings, and collections that are packed into one.
         _ => reader.skip_string(),
     }
@@ -63,7 +66,19 @@ pub(super) fn bytes_before_count(kind: u8) -> Option<usize> {
     }
 }
 
-/// Skips a member, a field, or a node of a list.
+/// Whether a type is one of a stream that can be split into streams with some of its nodes. Before
+/// Redis 7.0, a stream lacks counters, which only all its entries together give.
+pub(super) fn is_divisible_stream(kind: u8) -> bool {
+    matches!(
+        kind,
+        kind::STREAM_LISTPACKS_2
+            | kind::STREAM_LISTPACKS_3
+            | kind::STREAM_LISTPACKS_4
+            | kind::STREAM_LISTPACKS_5
+    )
+}
+
+/// Skips a member, a field, or a node of a list or stream.
 pub(super) fn element(reader: &mut RdbReader<'_>, kind: u8) -> Skipped {
     match kind {
         kind::LIST_QUICKLIST_2 => match reader.number()? {
@@ -74,6 +89,7 @@ pub(super) fn element(reader: &mut RdbReader<'_>, kind: u8) -> Skipped {
             .skip_string()
             .and_then(|()| reader.score(kind).map(drop)),
         kind::HASH => pair(reader),
+        _ if is_divisible_stream(kind) => pair(reader),
         kind::VALKEY_HASH => pair(reader).and_then(|()| words(reader, 1)),
         kind::HASH_METADATA => numbers(reader, 1).and_then(|()| pair(reader)),
         _ => reader.skip_string(),
@@ -100,7 +116,8 @@ fn pair(reader: &mut RdbReader<'_>) -> Skipped {
     reader.skip_string().and_then(|()| reader.skip_string())
 }
 
-fn stream(reader: &mut RdbReader<'_>, kind: u8) -> Skipped {
+/// Skips what follows the nodes and the number of entries.
+pub(super) fn stream_after_length(reader: &mut RdbReader<'_>, kind: u8) -> Skipped {
     let has_meta = kind >= kind::STREAM_LISTPACKS_2;
     let consumer_times = if kind >= kind::STREAM_LISTPACKS_3 {
         2
@@ -108,9 +125,8 @@ fn stream(reader: &mut RdbReader<'_>, kind: u8) -> Skipped {
         1
     };
     let raw_id = |reader: &mut RdbReader<'_>| reader.skip(ID_BYTES);
-    each(reader, pair)?;
-    // The length and the last ID; then two more IDs and the number of added entries.
-    numbers(reader, if has_meta { 8 } else { 3 })?;
+    // The last ID; then two more IDs and the number of added entries.
+    numbers(reader, if has_meta { 7 } else { 2 })?;
     each(reader, |group| {
         group.skip_string()?;
         numbers(group, if has_meta { 3 } else { 2 })?;

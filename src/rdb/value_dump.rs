@@ -20,6 +20,9 @@ pub const FOOTER_BYTES: usize = 10;
 const CHECKSUM_BYTES: usize = 8;
 /// The reply of RESTORE for [`InvalidDump::Malformed`].
 pub const MALFORMED_ERROR: &str = "ERR Bad data format";
+/// The reply of RESTORE to a part of a collection whose earlier parts the server lacks.
+pub const MISSING_PART_ERROR: &str = "ERR the part before this one is missing, as after a failover or a pause of 30 seconds; \
+    send all parts again";
 
 /// Reason why a RESTORE payload is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

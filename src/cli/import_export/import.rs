@@ -178,23 +178,30 @@ pub(super) fn copy_file(
     require_larder(server)?;
     warn_of_gateway(server, report)?;
 
-    let mut reader = open()?;
-    let mut dictionaries = Dictionaries::default();
     let clock = Clock::system();
     let mut copier = Copier::for_file(NetworkTarget::open(server, false)?);
     let mut keys = 0;
     let mut timer = ProgressTimer::new(clock.wall_ms());
 
-    while let Some(batch) = reader.next_batch().with_context(unreadable)? {
-        keys +=
-            copier.copy_batch(&expand_batch(batch, &mut dictionaries).with_context(unreadable)?)?;
-        if timer.has_elapsed(clock.wall_ms()) {
-            report(&format!(
-                "{} %: {}",
-                reader.position() * 100 / total_bytes,
-                counted(keys, "key")
-            ));
+    for passes in 1.. {
+        let mut reader = open()?;
+        let mut dictionaries = Dictionaries::default();
+        while let Some(batch) = reader.next_batch().with_context(unreadable)? {
+            let batch = expand_batch(batch, &mut dictionaries).with_context(unreadable)?;
+            keys += copier.copy_batch(&batch)?;
+            if timer.has_elapsed(clock.wall_ms()) {
+                report(&format!(
+                    "{} %: {}",
+                    reader.position() * 100 / total_bytes,
+                    counted(keys, "key")
+                ));
+            }
         }
+
+        if !copier.begin_next_pass(passes)? {
+            break;
+        }
+        report("the target has lost parts of large keys, as when a slot moves; sending them again");
     }
 
     Ok(ImportedFile {

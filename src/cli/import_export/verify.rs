@@ -18,11 +18,12 @@ use larder_persistence::redis::replicaof::network::NetworkTarget;
 use larder_persistence::redis::replicaof::source::ReplicationLink;
 use larder_persistence::redis::replicaof::target::{ImportTarget, Request};
 use larder_rdb::item::Item;
-use larder_rdb::{expansion, value_dump};
+use larder_rdb::reader::is_large_collection;
+use larder_rdb::value_dump;
 use larder_redis_client::connection::{fields_of, text_of};
 use larder_resp::args::OwnedArgs;
 use larder_store::value::digest::{StepwiseDigest, of_value};
-use larder_store::value::rdb::{self, kind};
+use larder_store::value::rdb;
 use larder_store::value::{Thresholds, ValueRef};
 
 /// Keys and fields that expire within this time count as expired, because the servers are not read
@@ -30,8 +31,6 @@ use larder_store::value::{Thresholds, ValueRef};
 const EXPIRING_MS: u64 = 2_000;
 /// Keys that are read together. Each may be large.
 const KEYS_PER_STEP: usize = 128;
-/// A list or hash with more plain bytes is compared in pages.
-const WHOLE_BYTES_MAX: usize = 256 * 1024;
 const DIGEST_SEED: u64 = 1;
 
 /// The result of a comparison that has found no difference.
@@ -131,11 +130,6 @@ fn digest_of(value: &[u8], now_ms: u64) -> Result<Option<u64>, rdb::MalformedVal
     })
 }
 
-fn needs_pages(value: &[u8]) -> bool {
-    value.first().copied().is_some_and(kind::is_list_or_hash)
-        && value.len() + expansion::of_value(value) > WHOLE_BYTES_MAX
-}
-
 fn difference(key: &[u8]) -> anyhow::Error {
     let name = key.escape_ascii();
     anyhow!(
@@ -231,7 +225,7 @@ impl Comparison<'_> {
     fn compare_keys(&mut self, originals: &[(DbKey, FetchedValue)]) -> anyhow::Result<()> {
         let (large, originals): (Vec<_>, Vec<_>) = originals
             .iter()
-            .partition(|(_, original)| needs_pages(&original.value));
+            .partition(|(_, original)| is_large_collection(&original.value));
         for ((db, key), original) in large {
             self.compare_in_pages(*db, key, original)?;
         }
@@ -294,7 +288,10 @@ impl Comparison<'_> {
         let has_same_elements = match value.as_ref() {
             ValueRef::List(list) => copy.equals_list(list)?,
             ValueRef::Hash(hash) => copy.equals_hash(hash, horizon_ms)?,
-            _ => false,
+            ValueRef::Set(set) => copy.equals_set(set)?,
+            ValueRef::SortedSet(set) => copy.equals_sorted_set(set)?,
+            ValueRef::Stream(stream) => copy.equals_stream(stream)?,
+            ValueRef::Str(_) => false,
         };
         let is_equal = has_same_elements && copy.expires()? == original.expires_at_ms.is_some();
         let has_expired = original

@@ -261,9 +261,7 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 /// Adds a part to the earlier ones. Returns the whole collection after the last.
 fn stage(cx: &mut Cx<'_>, name: &[u8], part: CollectionPart) -> Result<Option<Value>, Error> {
-    const OUT_OF_SEQUENCE: Error = Error::Fixed(
-        "ERR the part before this one is missing, as after a failover or a pause of 30 seconds; send all parts again",
-    );
+    const OUT_OF_SEQUENCE: Error = Error::Fixed(value_dump::MISSING_PART_ERROR);
     if cx.data.keeps_locks {
         return Err(Error::Fixed(
             "ERR PART is not allowed in a transaction or script",

@@ -5,6 +5,9 @@
 //! not know them, or it may have stopped keeping expired keys. From then on such keys are *copied
 //! by value*: each later command only marks them, and DUMP fetches their current state. That state
 //! may be ahead of the stream, which does no harm, because no command is replayed on them any more.
+//!
+//! A large collection goes in parts. If the target loses the earlier ones, as when their slot
+//! moves, the key is copied again: by value, or in another pass over the file.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -20,7 +23,7 @@ use crate::redis::replicaof::target::{ImportTarget, Request};
 use larder_base::rng::Rng;
 use larder_base::slot::SpreadDatabase;
 use larder_rdb::item::{Item, KeyRecord};
-use larder_rdb::reader::Batch;
+use larder_rdb::reader::{Batch, is_large_collection, parts_of_key};
 use larder_rdb::skipped::SkippedKeys;
 use larder_rdb::value_dump;
 use larder_resp::args::{Args, OwnedArgs};
@@ -33,6 +36,8 @@ const PIPELINE_MAX: usize = 1024;
 const FETCHED_MAX: usize = 64;
 /// Keys that are copied by value, 9 to 18 bytes each. Beyond that, all keys are.
 const BY_VALUE_MAX: usize = 1 << 22;
+/// Times that a key is copied again because the target has lost its earlier parts.
+const REPETITIONS_MAX: u32 = 3;
 /// Bytes of requests between two looks at the target's evictions.
 const CHECK_BYTES: usize = 256 * 1024;
 
@@ -63,6 +68,8 @@ pub struct Copier<T> {
     transfer: u32,
     /// Whether the key of the last part was skipped, and so are its other parts.
     skips_parts: bool,
+    /// In a further pass over a file: the keys that it is for.
+    repeated: Option<BTreeSet<DbKey>>,
 }
 
 fn is_error(reply: &OwnedFrame) -> bool {
@@ -88,6 +95,7 @@ impl<T: ImportTarget> Copier<T> {
             is_live: true,
             transfer: Rng::from_entropy().next_u64() as u32,
             skips_parts: false,
+            repeated: None,
         }
     }
 
@@ -129,6 +137,13 @@ impl<T: ImportTarget> Copier<T> {
             return Ok(0);
         }
 
+        let split_key = split_key_of(batch);
+        if let Some(repeated) = &self.repeated
+            && !split_key.as_ref().is_some_and(|key| repeated.contains(key))
+        {
+            return Ok(0);
+        }
+
         let skipped_keys = self.skipped.total();
         let mut requests = Vec::new();
         for item in batch.items() {
@@ -155,18 +170,45 @@ impl<T: ImportTarget> Copier<T> {
                 _ => {}
             }
         }
+        let mut lacks_parts = false;
         for requests in requests.chunks(PIPELINE_MAX) {
-            self.store(requests, batch.part.is_some())?;
+            lacks_parts |= !self.store(requests, batch.part.is_some())?;
+        }
+        if lacks_parts && let Some((db, name)) = split_key {
+            self.add_by_value(&name);
+            self.stale.insert((db, name));
         }
 
-        self.skips_parts = self.skipped.total() > skipped_keys;
-        if batch.part.is_some_and(|part| !part.is_last) {
+        self.skips_parts = lacks_parts || self.skipped.total() > skipped_keys;
+        if lacks_parts || batch.part.is_some_and(|part| !part.is_last) {
             return Ok(0);
         }
         Ok(requests
             .iter()
             .filter(|request| request.slot.is_some())
             .count() as u64)
+    }
+
+    /// Prepares a further pass over a file, for the keys whose parts the target has lost. Returns
+    /// whether there are any. `passes` are done.
+    ///
+    /// # Errors
+    /// The target has lost them too often.
+    pub fn begin_next_pass(&mut self, passes: u32) -> anyhow::Result<bool> {
+        let keys = self.take_stale(passes)?;
+        Ok(!self.repeated.insert(keys).is_empty())
+    }
+
+    /// Takes the keys that must be copied again after this number of attempts.
+    fn take_stale(&mut self, attempts: u32) -> anyhow::Result<BTreeSet<DbKey>> {
+        if let Some((_, name)) = self.stale.first().filter(|_| attempts > REPETITIONS_MAX) {
+            bail!(
+                "the target has lost parts of the key '{}' {attempts} times; \
+                 import again when its slots have stopped moving",
+                name.escape_ascii()
+            );
+        }
+        Ok(std::mem::take(&mut self.stale))
     }
 
     /// Counts a key of a database that is not copied, unless the user has chosen another one.
@@ -209,14 +251,18 @@ impl<T: ImportTarget> Copier<T> {
         ))
     }
 
-    /// Runs requests that store whole values, or a part of one.
-    fn store(&mut self, requests: &[Request], is_part: bool) -> anyhow::Result<()> {
+    /// Runs requests that store whole values, or a part of one. Returns false if the target lacks
+    /// the parts before that.
+    fn store(&mut self, requests: &[Request], is_part: bool) -> anyhow::Result<bool> {
         let mut deletions = Vec::new();
         for (request, reply) in requests.iter().zip(self.run(requests)?) {
             match reply {
                 OwnedFrame::Error(text) if text.starts_with("OOM") => bail!(TargetTooSmall),
                 OwnedFrame::Error(_) if request.slot.is_none() => {
                     self.skipped.add("invalid function library", 1)
+                }
+                OwnedFrame::Error(text) if text == value_dump::MISSING_PART_ERROR => {
+                    return Ok(false);
                 }
                 OwnedFrame::Error(text) if is_part && text != value_dump::MALFORMED_ERROR => {
                     bail!("the target refuses a part of a large key: {text}")
@@ -234,7 +280,7 @@ impl<T: ImportTarget> Copier<T> {
                 _ => {}
             }
         }
-        self.run(&deletions).map(drop)
+        self.run(&deletions).map(|_| true)
     }
 
     fn run(&mut self, requests: &[Request]) -> anyhow::Result<Vec<OwnedFrame>> {
@@ -476,21 +522,34 @@ impl<T: ImportTarget> Copier<T> {
                 self.check_replay(request, reply)?;
             }
         }
-        let stale = Vec::from_iter(std::mem::take(&mut self.stale));
-        for keys in stale.chunks(FETCHED_MAX) {
-            let request = |((db, key), value): (&DbKey, Option<FetchedValue>)| {
-                let db = self.target_db(*db).unwrap_or(0);
-                let spread = self.target.spread();
-                value.map_or_else(
-                    || delete(spread, db, key),
-                    |value| restore(spread, db, key, value, ""),
-                )
-            };
-            let requests: Vec<Request> =
-                keys.iter().zip(source.fetch(keys)?).map(request).collect();
-            self.store(&requests, false)?;
+
+        let mut attempts = 0;
+        while !self.stale.is_empty() {
+            for keys in Vec::from_iter(self.take_stale(attempts)?).chunks(FETCHED_MAX) {
+                self.copy_by_value(keys, source)?;
+            }
+            attempts += 1;
         }
         Ok(())
+    }
+
+    fn copy_by_value(&mut self, keys: &[DbKey], source: &mut KeyReader<'_>) -> anyhow::Result<()> {
+        let spread = self.target.spread();
+        let mut requests = Vec::new();
+        for ((db, key), fetched) in keys.iter().zip(source.fetch(keys)?) {
+            let target_db = self.target_db(*db).unwrap_or(0);
+            match fetched {
+                None => requests.push(delete(spread, target_db, key)),
+                Some(large) if is_large_collection(&large.value) => {
+                    let mut parts = parts_of_key(*db, key, &large.value, large.expires_at_ms)?;
+                    while let Some(batch) = parts.next_batch()? {
+                        self.copy_batch(&batch)?;
+                    }
+                }
+                Some(small) => requests.push(restore(spread, target_db, key, small, "")),
+            }
+        }
+        self.store(&requests, false).map(drop)
     }
 
     /// Marks the keys of a replayed request if it failed, or if an earlier one with any of its keys
@@ -521,6 +580,14 @@ impl<T: ImportTarget> Copier<T> {
             }
         }
         Ok(())
+    }
+}
+
+/// The key of which a batch has a part.
+fn split_key_of(batch: &Batch) -> Option<DbKey> {
+    match batch.part.and_then(|_| batch.items().next())? {
+        Ok((db, Item::Key(key))) => Some((db, key.name.into())),
+        _ => None,
     }
 }
 

@@ -224,6 +224,8 @@ impl<T: ImportTarget> Follower<'_, T> {
                 .map_err(Failure::Final)?;
         }
 
+        // It copies the keys again whose parts the target has lost.
+        self.copier.flush(&mut self.keys).map_err(Failure::Final)?;
         self.copier.check_evictions().map_err(Failure::Final)?;
         self.copier.target().end_snapshot();
         Ok(stream_db)

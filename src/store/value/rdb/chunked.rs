@@ -242,7 +242,7 @@ pub(super) fn apply_delta(
     }
 }
 
-/// Adds the elements of `part` to `whole`. Returns false for streams and different types.
+/// Adds the elements of `part` to `whole`. Returns false if they do not fit together.
 pub(crate) fn merge(whole: &mut Value, part: Value, thresholds: &Thresholds) -> bool {
     match (whole, part) {
         (Value::List(whole), Value::List(part)) => whole.edit_chunks(|chunks| {
@@ -273,6 +273,7 @@ pub(crate) fn merge(whole: &mut Value, part: Value, thresholds: &Thresholds) -> 
                 });
             })
         }
+        (Value::Stream(whole), Value::Stream(part)) => return whole.append(*part),
         _ => return false,
     }
     true

@@ -35,6 +35,7 @@ pub use crate::value::rdb::delta::{CollectionDelta, PartSize, encode_delta};
 pub use read::{DECOMPRESSED_MAX_BYTES, MalformedValue, RdbReader, decode, decode_body};
 pub(crate) use read::{KnownDictionaries, decode_stored};
 pub use stepwise::{StepStart, encode_step};
+pub use streams::stream_end;
 pub use write::{encode, put_length, put_string as put_text};
 
 /// The readers that must understand the encoded value.

@@ -8,12 +8,15 @@
 use super::read::{MalformedValue, RdbReader, owned_pack, require};
 use super::write::{put_length, put_string};
 use super::{Dialect, kind};
+use crate::value::listpack::PackBuf;
 use crate::value::stream::{
     ConsumerGroup, ID_BYTES, LoadedConsumer, Stream, StreamEntries, StreamId, StreamMeta,
 };
 
 /// Stands for an unknown number, or a time that never was.
 pub(super) const NONE: u64 = u64::MAX;
+/// The zeros that stand for a stream without [producers](RdbReader::skip_producers).
+const NO_PRODUCERS_BYTES: usize = 5;
 
 /// Encodes a stream as type byte and body.
 pub(super) fn encode(stream: &Stream, dialect: Dialect, out: &mut Vec<u8>) {
@@ -109,20 +112,44 @@ pub(super) fn read_id(reader: &mut RdbReader<'_>) -> Result<StreamId, MalformedV
     Ok(StreamId::new(reader.number()?, reader.number()?))
 }
 
-/// Decodes the body of a stream of type `kind`.
-///
-/// # Errors
-/// [`MalformedValue`] if the bytes are invalid.
-pub(super) fn decode(reader: &mut RdbReader<'_>, kind: u8) -> Result<Stream, MalformedValue> {
-    let count = reader.count()?;
+/// Decodes a number of nodes, and the nodes with their master IDs.
+fn read_nodes(reader: &mut RdbReader<'_>) -> Result<Vec<(StreamId, PackBuf)>, MalformedValue> {
     let mut nodes = Vec::new();
-    for _ in 0..count {
+    for _ in 0..reader.count()? {
         let master = StreamId::from_bytes(&reader.string()?).ok_or(MalformedValue)?;
         let node = owned_pack(reader.string()?)?;
         require(!node.as_pack().is_empty())?;
         nodes.push((master, node));
     }
+    Ok(nodes)
+}
 
+/// The bytes that make a stream of type `kind` out of a number of nodes and these nodes. It has no
+/// groups. The type must be that of Redis 7.0 or a later one.
+pub fn stream_end(kind: u8, nodes: &[u8]) -> Vec<u8> {
+    let mut meta = StreamMeta {
+        last_id: StreamId::MAX,
+        ..StreamMeta::default()
+    };
+    // Whoever decodes the stream will meet an invalid node, too.
+    let nodes = read_nodes(&mut RdbReader::new(nodes)).unwrap_or_default();
+    meta.entries_added = StreamEntries::from_nodes(nodes, meta).map_or(0, |it| it.length());
+
+    let mut end = Vec::new();
+    put_meta(meta.entries_added, &meta, &mut end);
+    put_length(&mut end, 0);
+    if kind >= kind::STREAM_LISTPACKS_4 {
+        end.extend([0; NO_PRODUCERS_BYTES]);
+    }
+    end
+}
+
+/// Decodes the body of a stream of type `kind`.
+///
+/// # Errors
+/// [`MalformedValue`] if the bytes are invalid.
+pub(super) fn decode(reader: &mut RdbReader<'_>, kind: u8) -> Result<Stream, MalformedValue> {
+    let nodes = read_nodes(reader)?;
     let length = reader.number()?;
     let mut meta = StreamMeta {
         last_id: read_id(reader)?,

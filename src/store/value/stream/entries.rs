@@ -121,6 +121,28 @@ impl StreamEntries {
         (entries.last_entry_id().unwrap_or_default() <= meta.last_id).then_some(entries)
     }
 
+    /// Appends the nodes of a later part, and takes its metadata. Returns false if its IDs do not
+    /// follow the present ones.
+    pub(super) fn append(&mut self, mut later: Self) -> bool {
+        let last_node = self.nodes.last().and_then(|at| self.nodes.at(at));
+        let last_id = last_node.and_then(|(master, node)| node::last_id(node.as_pack(), master));
+        let next_id = later.nodes().next().map(|(master, _)| master);
+        if next_id.is_some() && next_id <= last_id
+            || self.last_entry_id() > Some(later.meta.last_id)
+        {
+            return false;
+        }
+
+        while let Some((master, node)) = later.nodes.pop_first() {
+            self.nodes.insert(master, node);
+        }
+        self.length += later.length;
+        self.packs_bytes += later.packs_bytes;
+        self.meta = later.meta;
+        self.update_first();
+        true
+    }
+
     /// Number of entries.
     pub fn length(&self) -> u64 {
         self.length

@@ -91,6 +91,14 @@ impl Stream {
         }
     }
 
+    /// Appends the entries of a later part, and takes its metadata and groups. Returns false if its
+    /// IDs do not follow the present ones.
+    pub(crate) fn append(&mut self, later: Self) -> bool {
+        self.groups = later.groups;
+        self.groups_bytes = later.groups_bytes;
+        self.entries.append(later.entries)
+    }
+
     /// Heap memory, this struct excluded. O(1).
     pub fn heap_bytes(&self) -> usize {
         let table =
