@@ -68,8 +68,10 @@ pub enum Recipient {
     /// Any reader of the RDB file in `dir`. It gets the lowest RDB version of Redis that holds the
     /// keys.
     Anyone,
-    /// A replica or a client, which reads this version.
-    Other(RdbVersion),
+    /// A client that reads this version.
+    Client(RdbVersion),
+    /// A replica that reads this version, and then gets the changed keys.
+    Replica(RdbVersion),
 }
 
 /// Writes a snapshot to `sink`, after any other one has ended.
@@ -89,7 +91,7 @@ pub(crate) fn write_snapshot(
             hub.persistence
                 .lowest_version(&find_field_ttl_keys(&hub.keyspace), hub.clock.unix_time()),
         ),
-        Recipient::Other(rdb_version) => Some(rdb_version),
+        Recipient::Client(rdb_version) | Recipient::Replica(rdb_version) => Some(rdb_version),
     };
 
     let _turn = loop {
@@ -104,15 +106,14 @@ pub(crate) fn write_snapshot(
     let mut records = RecordBuffer::default();
     let walk = if let Some(version) = rdb_version {
         write_head(hub, &mut writer, options, &[])?;
-        let dialect = version.dialect();
-        SnapshotWalk::new(
-            &hub.keyspace,
-            if hub.config.load().rdbcompression {
-                dialect.with_lzf()
-            } else {
-                dialect
-            },
-        )
+        let mut dialect = version.dialect();
+        if hub.config.load().rdbcompression {
+            dialect = dialect.with_lzf();
+        }
+        match recipient {
+            Recipient::Replica(_) => SnapshotWalk::for_replica(&hub.keyspace, dialect),
+            _ => SnapshotWalk::new(&hub.keyspace, dialect),
+        }
     } else {
         let (dictionaries, fields) = hub.keyspace.saved_dictionaries();
         let mut fields: Vec<_> = fields

@@ -8,9 +8,11 @@ use support::files::directory;
 use support::frame::Frame;
 use support::huge_keys::{
     Filling, compressed_bytes, digests, limit, limit_bytes, promised_peak_bytes, settled_bytes,
+    while_editing,
 };
 use support::limits::peak_bytes;
 use support::server::Server;
+use support::transfer::{NO_DELAY, follow, url};
 
 /// A server that loses no key by eviction.
 fn start(flags: &[&str]) -> Server {
@@ -50,15 +52,44 @@ fn assert_survives_each_way(filling: Filling) {
         check(way, &server);
     };
 
-    let exported = larder(original.address(), &["export", &export]);
+    let address = original.address();
+    let exported = while_editing(address, 0, &expected, || {
+        larder(address, &["export", &export])
+    });
     assert!(exported.status.success(), "{}", exported.all());
     check("the export", &original);
     import("the import of the export", &[&export]);
 
+    let follower = start(&[]);
+    while_editing(address, 0, &expected, || follow(&follower, address));
+    client.check("WAIT 1 0", "1");
+    follower.connect().check("REPLICAOF NO ONE", "OK");
+    check("REPLICAOF", &follower);
+    drop(follower);
+    wait_for_info(&mut client, "connected_slaves", "0");
+
+    let redis = Server::start_redis(&NO_DELAY);
+    let mut replica = redis
+        .as_ref()
+        .map(|redis| while_editing(address, 0, &expected, || follow(redis, address)));
+    for key in expected.keys() {
+        client.check_all(&format!(
+            "RENAME {key} other => OK\nMOVE other 1 => 1\nSELECT 1 => OK\nMOVE other 0 => 1\n\
+             SELECT 0 => OK\nRENAME other {key} => OK"
+        ));
+    }
+    if let Some(replica) = &mut replica {
+        client.check("WAIT 1 0", "1");
+        replica.check("REPLICAOF NO ONE", "OK");
+    }
+    check("RENAME and MOVE beside a replica", &original);
+
+    let forecast = count(&mut client, "used_memory");
     assert!(original.terminate().success());
     let file_bytes = fs::metadata(&restart_file).expect("a file").len() as usize;
     println!("{filling:?}: a restart file of {file_bytes} bytes");
     assert!(file_bytes <= bytes + bytes / 5, "{file_bytes} of {bytes}");
+    assert!(file_bytes <= forecast, "{file_bytes} of {forecast}");
     import("the import of the restart file", &[&restart_file]);
 
     let restarted = start(&["--dir", &dir]);
@@ -70,13 +101,9 @@ fn assert_survives_each_way(filling: Filling) {
     assert!(!fs::exists(&snapshot).expect("a directory"));
     check("dump.rdb", &start(&["--dir", &other]));
 
-    let Some(redis) = Server::start_redis(&["--dir", &other, "--repl-diskless-sync-delay", "0"])
-    else {
-        return;
-    };
-    wait_for_info(&mut redis.connect(), "loading", "0");
-    let url = format!("redis://{}", redis.address());
-    import("the live import", &[&url, "--cut-over"]);
+    if let Some(redis) = redis {
+        import("the live import", &[&url(redis.address()), "--cut-over"]);
+    }
 }
 
 #[test]
@@ -92,6 +119,12 @@ fn a_hash_survives_each_way() {
 #[test]
 fn unlike_collections_survive_each_way() {
     assert_survives_each_way(Filling::Unlike);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_full_queue_survives_each_way() {
+    assert_survives_each_way(Filling::FullQueue);
 }
 
 #[test]

@@ -1,14 +1,18 @@
 //! Collections whose plain form is several times `maxmemory`. The nightly run has eight times the
-//! size.
+//! limit, and a queue of ten times that.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
 
 use crate::client::Client;
 use crate::data::pipeline;
-use crate::documents::{Kind, Shape, count, info};
+use crate::documents::{Kind, Shape, count, info, noise};
 use crate::limits::MEGABYTE;
 use crate::nightly::is_nightly;
-use crate::server::wait_until;
+use crate::server::{SetOnDrop, wait_until};
 
 /// Documents for each megabyte of the limit. Their plain form is three times the limit.
 const DOCUMENTS_PER_MEGABYTE: usize = 4_500;
@@ -34,6 +38,8 @@ pub enum Filling {
     Hash,
     /// Two queues and a hash that share no text, and one large key of each other type.
     Unlike,
+    /// A queue of ten times the limit, which takes most of it.
+    FullQueue,
 }
 
 impl Filling {
@@ -42,6 +48,7 @@ impl Filling {
         let collections: &[_] = match self {
             Self::Queue => &[(Shape::OneList, Kind::Order, documents)],
             Self::Hash => &[(Shape::OneHash, Kind::Page, documents)],
+            Self::FullQueue => return write_full_queue(client),
             Self::Unlike => {
                 let members = 0..documents / 12;
                 for command in ["SADD set", "ZADD sorted 1", "XADD stream * job"] {
@@ -62,6 +69,61 @@ impl Filling {
             shape.write(client, *kind, 0..*elements);
         }
     }
+}
+
+fn write_full_queue(client: &mut Client) {
+    let template = Kind::Order.value(0).repeat(2);
+    let jobs = 10 * limit_bytes() / template.len();
+    for number in 0..jobs {
+        let job = format!("{}{template}", noise(number, 60));
+        client.send(&["RPUSH", "queue", &job]);
+        if number % 50 == 49 || number + 1 == jobs {
+            for _ in 0..=number % 50 {
+                client.reply().integer();
+            }
+        }
+    }
+}
+
+/// Adds an element to each named collection but the streams, and removes it again. Without
+/// declared keys, it cannot wait for a snapshot.
+const EDIT_ALL: &str = "
+    local edits = {
+        list = {{'LPUSH', 'x'}, {'RPUSH', 'x'}, {'LPOP'}, {'RPOP'}},
+        hash = {{'HSET', 'x', 'y'}, {'HDEL', 'x'}},
+        set = {{'SADD', 'x'}, {'SREM', 'x'}},
+        zset = {{'ZADD', 0, 'x'}, {'ZREM', 'x'}},
+    }
+    for _, key in ipairs(ARGV) do
+        for _, edit in ipairs(edits[redis.call('TYPE', key).ok] or {}) do
+            redis.call(edit[1], key, unpack(edit, 2))
+        end
+    end
+    return 1";
+
+/// Runs `work` while a client edits these keys with [`EDIT_ALL`]. No edit may fail.
+pub fn while_editing<R>(
+    server: SocketAddr,
+    db: usize,
+    keys: &BTreeMap<String, String>,
+    work: impl FnOnce() -> R,
+) -> R {
+    let is_over = AtomicBool::new(false);
+    let mut client = Client::connect(server).expect("a connection");
+    client.check(&format!("SELECT {db}"), "OK");
+    let mut words = vec!["EVAL", EDIT_ALL, "0"];
+    words.extend(keys.keys().map(String::as_str));
+
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Ordering::Relaxed) {
+                assert_eq!(client.cmd(&words).to_string(), "1");
+                thread::sleep(Duration::from_millis(2));
+            }
+        });
+        let _end = SetOnDrop(&is_over);
+        work()
+    })
 }
 
 /// The memory of the keys once no training or sweep runs.

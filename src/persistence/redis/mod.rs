@@ -2,11 +2,13 @@
 //! see `cluster-node/replication`.
 //!
 //! ```text
-//! replicaof/   copies the keys of a Redis and follows its changes, for REPLICAOF and `larder import`
-//! serve        sends a snapshot and later changes to a Redis, or to `redis-cli --rdb`
-//! append_only  checks at the start that a Redis has left no changes in an append-only file
+//! replicaof/       copies the keys of a Redis and its changes, for REPLICAOF and `larder import`
+//! serve            sends a snapshot and later changes to a Redis, or to `redis-cli --rdb`
+//! update_commands  these changes as commands
+//! append_only      checks at the start that a Redis has left no changes in an append-only file
 //! ```
 
 pub mod append_only;
 pub mod replicaof;
 pub(crate) mod serve;
+mod update_commands;

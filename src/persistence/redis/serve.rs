@@ -1,33 +1,34 @@
 //! Sends a snapshot to a client that has sent SYNC or PSYNC, and then the changes if the client is
 //! a replica.
 //!
-//! A change travels as RESTORE or DEL with the key's current state. So the replica converges within
-//! milliseconds, but does not see transactions as a whole. The connection closes if changes cannot
-//! be sent this way, as after FLUSHALL. Redis then asks for a new snapshot.
+//! A change travels as [commands](super::update_commands) that bring the key to its current state.
+//! So the replica converges within milliseconds, but does not see transactions as a whole. The
+//! connection closes if changes cannot be sent this way, as after FLUSHALL. Redis then asks for a
+//! new snapshot.
 //!
 //! A replica skips a RESTORE that it cannot read, and stays connected. So it gets only values of
 //! its snapshot's RDB version: by loading the snapshot, it has proved that it reads them.
 
 use std::cell::Cell;
-use std::io::{self, Write};
+use std::io::{self, IoSlice, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::redis::update_commands::{UpdateCommands, has_field_ttls, push_command};
 use crate::save::{Recipient, SaveOptions, write_snapshot};
 use larder_base::rng::Rng;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_hub::Hub;
 use larder_hub::clients::OutputBufferLimit;
 use larder_hub::mailboxes::persistence::{SavePace, SnapshotReceiver};
+use larder_rdb::function_dump;
 use larder_rdb::version::RdbVersion;
-use larder_rdb::{function_dump, value_dump};
 use larder_resp::reply::{Proto, Reply};
 use larder_store::snapshot::changed_keys::{ChangedKey, ChangedKeys, ChangesLost};
 use larder_store::snapshot::field_ttls::FieldTtlKeys;
-use larder_store::value::rdb::kind;
 
 /// Unsent bytes above which this thread waits for the client. It is also the longest frame.
 const UNSENT_MAX_BYTES: usize = 256 * 1024;
@@ -94,7 +95,6 @@ impl Link<'_> {
             Some(config.client_output_buffer_limit.replica.hard_bytes).filter(|bytes| *bytes > 0);
         let max_bytes = max_bytes.unwrap_or(CHANGED_MAX_BYTES) as usize;
 
-        // The record begins before the snapshot, so that each change is in at least one of them.
         let changed = ChangedKeys::begin(&self.hub.keyspace, config.databases as usize, max_bytes);
         let slots = router.served();
         let functions = self.hub.scripting.functions.version();
@@ -112,7 +112,7 @@ impl Link<'_> {
             slots,
             functions,
             commands,
-            db: None,
+            updates: UpdateCommands::new(random_mark()),
             alive_ms: 0,
             request,
         }
@@ -123,10 +123,7 @@ impl Link<'_> {
     fn send_snapshot(mut self, needed: &SlotSet) -> io::Result<()> {
         // The length of the snapshot is not known in advance, so a random mark of 40 characters
         // ends it, as in the diskless replication of Redis.
-        let mut rng = Rng::from_entropy();
-        let mark: String = (0..5)
-            .map(|_| format!("{:08x}", rng.next_u64() as u32))
-            .collect();
+        let mark = random_mark();
 
         let has_begun = Cell::new(false);
         let alive_ms = Cell::new(self.hub.clock.wall_ms());
@@ -151,12 +148,11 @@ impl Link<'_> {
             node: None,
             progress: &progress,
         };
-        let saved = write_snapshot(
-            self.hub,
-            sink,
-            Recipient::Other(self.receiver.version),
-            options,
-        )?;
+        let recipient = match self.receiver.is_replica {
+            true => Recipient::Replica(self.receiver.version),
+            false => Recipient::Client(self.receiver.version),
+        };
+        let saved = write_snapshot(self.hub, sink, recipient, options)?;
 
         // A slot is left out while the node has no lease, too.
         if !needed.is_subset(&saved.slots) {
@@ -229,8 +225,7 @@ struct ChangeStream<'a> {
     functions: u64,
     /// Commands that are not sent yet.
     commands: Reply,
-    /// The database that the replica has selected.
-    db: Option<usize>,
+    updates: UpdateCommands,
     /// Unix ms of the last heartbeat.
     alive_ms: u64,
     request: AckRequest,
@@ -282,7 +277,7 @@ impl ChangeStream<'_> {
         let hub = self.link.hub;
         let lost = |_: ChangesLost| {
             io::Error::other(
-                "a database was flushed, or the changed keys exceed client-output-buffer-limit",
+                "a database was flushed, or the changes exceed client-output-buffer-limit",
             )
         };
         let mut changes = self.changed.take(shard).map_err(lost)?;
@@ -308,16 +303,8 @@ impl ChangeStream<'_> {
         Ok(count)
     }
 
-    fn push_change(&mut self, mut key: ChangedKey) -> io::Result<()> {
-        let commands = &mut self.commands;
-        if self.db.replace(key.db) != Some(key.db) {
-            push_command(commands, &[b"SELECT", key.db.to_string().as_bytes()]);
-        }
-        let Some(&value_kind) = key.value.first() else {
-            push_command(commands, &[b"DEL", &key.name]);
-            return Ok(());
-        };
-        if kind::has_field_ttls(value_kind) {
+    fn push_change(&mut self, key: ChangedKey) -> io::Result<()> {
+        if has_field_ttls(&key.update) {
             let mut keys = FieldTtlKeys::default();
             keys.add(&key.name);
             let Link { hub, receiver, .. } = self.link;
@@ -328,19 +315,8 @@ impl ChangeStream<'_> {
                 hub.clock.unix_time(),
             )?;
         }
-        value_dump::close_body(&mut key.value);
-        let expires_at_ms = key.expires_at_ms.unwrap_or(0).to_string();
-        push_command(
-            commands,
-            &[
-                b"RESTORE",
-                &key.name,
-                expires_at_ms.as_bytes(),
-                &key.value,
-                b"REPLACE",
-                b"ABSTTL",
-            ],
-        );
+
+        self.updates.push(key, &mut self.commands);
         Ok(())
     }
 
@@ -371,13 +347,17 @@ impl ChangeStream<'_> {
             self.alive_ms = now_ms;
             push_command(&mut self.commands, &[b"PING"]);
         }
-        let mut bytes = Vec::new();
-        self.commands.take_into(&mut bytes);
-        self.link
-            .receiver
-            .sent_offset
-            .fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        self.link.write_all(&bytes)
+
+        let sent_offset = &self.link.receiver.sent_offset;
+        sent_offset.fetch_add(self.commands.pending_bytes() as u64, Ordering::Relaxed);
+        // A long value is a slice of its own, which is not copied as a whole again.
+        while !self.commands.is_empty() {
+            let mut first = [IoSlice::new(&[])];
+            self.commands.slices(&mut first);
+            let sent = self.link.write(&first[0])?;
+            self.commands.advance(sent);
+        }
+        Ok(())
     }
 }
 
@@ -401,9 +381,10 @@ impl Write for Prefixed<'_> {
     }
 }
 
-fn push_command(commands: &mut Reply, words: &[&[u8]]) {
-    commands.array(words.len());
-    for word in words {
-        commands.bulk(word);
-    }
+/// A text of 40 characters that no data has.
+fn random_mark() -> String {
+    let mut rng = Rng::from_entropy();
+    (0..5)
+        .map(|_| format!("{:08x}", rng.next_u64() as u32))
+        .collect()
 }

@@ -260,10 +260,11 @@ impl Db {
         now_ms: u64,
         edit: impl FnOnce(&mut T) -> EditOutcome<R>,
     ) -> Result<(R, KeyOutcome), EditError> {
-        // A snapshot needs the old value, and the log's tracker must see the edit. So both come
+        // A snapshot needs the old value, and the trackers must see the edit. So they come
         // first, although the edit may turn out to change nothing.
         if self.observers.is_active() {
             self.before_change(key.hashed, Some(found.handle));
+            self.track_for_redis(key);
             if let Some(mut writer) = self.log_writer() {
                 writer.track_edit(key, found.handle);
             }

@@ -15,6 +15,8 @@ use crate::memory::arena::Handle;
 use crate::replication::changes::LogWriter;
 use crate::replication::encode::EntryEncoder;
 use crate::replication::journal::Journals;
+use crate::snapshot::collection_edits::is_sent_as_edits;
+use crate::value::dirty_elements::Tracker;
 
 impl Db {
     /// The observers of this database.
@@ -109,6 +111,26 @@ impl Db {
     pub(super) fn before_change(&mut self, hashed: KeyHash, handle: Option<Handle>) {
         if let Some(open) = self.observers.open_slot_mut() {
             open.preserve(&self.table, hashed, handle);
+        }
+    }
+
+    /// Starts to track the changes of a large collection that a Redis replica has, so that it gets
+    /// only them. Call it before an edit of the elements or of the expiration.
+    #[inline]
+    pub(super) fn track_for_redis(&mut self, key: &Key<'_>) {
+        let pending = self.observers.changed_keys_mut();
+        if pending.is_some_and(|pending| pending.needs_tracker(key.hashed.slot, key.bytes)) {
+            self.start_redis_tracker(key);
+        }
+    }
+
+    #[cold]
+    fn start_redis_tracker(&mut self, key: &Key<'_>) {
+        let tracker = self.encoder().with_object(key, 0, |value| {
+            is_sent_as_edits(value).then(|| value.track_changes(Tracker::Redis))?
+        });
+        if let Some((tracker, pending)) = tracker.flatten().zip(self.observers.changed_keys_mut()) {
+            pending.add_tracker(key.bytes, tracker);
         }
     }
 

@@ -331,6 +331,8 @@ impl Db {
         found: Found,
         expires_at_ms: Option<u64>,
     ) -> Result<(), ArenaFull> {
+        self.track_for_redis(key);
+
         let cell = self.table.arena.cell(self.handle(found));
         let mut scratch = std::mem::take(&mut self.scratch);
         scratch.clear();

@@ -27,6 +27,7 @@ use crate::replication::dirty_keys::{DIRTY_KEY_SETS_MAX, DirtyKeys};
 use crate::replication::journal::Journals;
 use crate::replication::log::ReplicationLog;
 use crate::snapshot::open_slot::OpenSlot;
+use crate::snapshot::pending_keys::PendingKeys;
 
 /// Bit of a slot's flags: the slot is hidden.
 pub(super) const HIDDEN: u8 = 1 << 7;
@@ -86,7 +87,7 @@ pub(crate) struct Observers {
     /// The slot that a snapshot has saved in part.
     pub(crate) open_slot: Option<Box<OpenSlot>>,
     /// `None` unless a Redis replicates this server ([`crate::snapshot::changed_keys`]).
-    pub(crate) changed_keys: Option<Box<DirtyKeys>>,
+    pub(crate) changed_keys: Option<Box<PendingKeys>>,
 }
 
 impl Observers {
@@ -119,9 +120,9 @@ impl Observers {
         let sets = self
             .dirty_keys
             .iter()
-            .chain([&self.changed_keys])
             .flatten()
             .map(|set| set.bytes())
+            .chain(self.changed_keys.iter().map(|keys| keys.names.bytes()))
             .sum::<usize>();
         let log = self.log.as_ref().map_or(0, |log| log.bytes());
         let fill_leases = self
@@ -230,7 +231,7 @@ impl Observers {
         if flags & HIDDEN == 0
             && let Some(keys) = &mut self.changed_keys
         {
-            keys.record(key);
+            keys.record(slot, key);
             has_grown = true;
         }
         if let Some(number) = usize::from(flags & DIRTY_KEY_SET).checked_sub(1)

@@ -19,6 +19,7 @@ use crate::replication::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId};
 use crate::replication::journal::Journals;
 use crate::replication::log::ReplicationLog;
 use crate::snapshot::open_slot::OpenSlot;
+use crate::snapshot::pending_keys::PendingKeys;
 
 /// The observers of one database in one shard. They exist only while one of them is in use.
 #[derive(Debug, Default)]
@@ -88,6 +89,12 @@ impl ObserverRegistry {
     #[inline]
     pub(crate) fn open_slot_mut(&mut self) -> Option<&mut OpenSlot> {
         self.get_mut()?.open_slot.as_deref_mut()
+    }
+
+    /// What a Redis that replicates this server lacks.
+    #[inline]
+    pub(crate) fn changed_keys_mut(&mut self) -> Option<&mut PendingKeys> {
+        self.get_mut()?.changed_keys.as_deref_mut()
     }
 
     /// Sets the slot whose changes are preserved, or none.
@@ -273,8 +280,9 @@ impl ObserverRegistry {
         for set in taken
             .dirty_keys
             .iter_mut()
-            .chain([&mut taken.changed_keys])
             .flatten()
+            .map(Box::as_mut)
+            .chain(taken.changed_keys.iter_mut().map(|keys| &mut keys.names))
         {
             if empty {
                 set.mark_flushed()

@@ -5,9 +5,8 @@
 //! and reports `overflowed` once. The replica must then clear the slots, and the source scans them
 //! again.
 
-use std::collections::{HashSet, hash_set};
-
 use ahash::RandomState;
+use indexmap::IndexSet;
 
 /// Default bound of one set's keys, including `KEY_OVERHEAD_BYTES` for each.
 pub(crate) const DIRTY_KEYS_MAX_BYTES: usize = 1024 * 1024;
@@ -35,10 +34,10 @@ pub(crate) struct DirtyBatch {
 /// The keys that changed since they were last taken.
 #[derive(Debug)]
 pub(crate) struct DirtyKeys {
-    keys: HashSet<Box<[u8]>, RandomState>,
+    keys: IndexSet<Box<[u8]>, RandomState>,
     /// Keys that [`DirtyKeys::take`] returns next. If one changes again, it is also added to
     /// `keys`.
-    taken: hash_set::IntoIter<Box<[u8]>>,
+    taken: IndexSet<Box<[u8]>, RandomState>,
     bytes: usize,
     flushed: bool,
     overflowed: bool,
@@ -55,8 +54,8 @@ impl DirtyKeys {
     /// An empty set that overflows beyond `max_bytes`.
     pub(crate) fn with_limit(max_bytes: usize) -> Self {
         Self {
-            keys: HashSet::default(),
-            taken: hash_set::IntoIter::default(),
+            keys: IndexSet::default(),
+            taken: IndexSet::default(),
             bytes: 0,
             flushed: false,
             overflowed: false,
@@ -72,6 +71,16 @@ impl DirtyKeys {
     /// Whether an overflow is unreported.
     pub(crate) fn is_overflowed(&self) -> bool {
         self.overflowed
+    }
+
+    /// Whether a key has changed since it was last taken, or may have.
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        self.overflowed || self.keys.contains(key) || self.taken.contains(key)
+    }
+
+    /// Whether the next [`Self::take`] begins a round, which has all keys that are in the set then.
+    pub(crate) fn is_between_rounds(&self) -> bool {
+        self.taken.is_empty()
     }
 
     /// Memory of the keys in bytes.
@@ -107,17 +116,17 @@ impl DirtyKeys {
     }
 
     fn clear(&mut self) {
-        self.keys = HashSet::default();
-        self.taken = hash_set::IntoIter::default();
+        self.keys = IndexSet::default();
+        self.taken = IndexSet::default();
         self.bytes = 0;
     }
 
     /// Takes up to `max` keys. The time depends on `max`, not on the size of the set.
     pub(crate) fn take(&mut self, max: usize) -> DirtyBatch {
-        if self.taken.len() == 0 {
-            self.taken = std::mem::take(&mut self.keys).into_iter();
+        if self.is_between_rounds() {
+            self.taken = std::mem::take(&mut self.keys);
         }
-        let keys: Vec<Box<[u8]>> = self.taken.by_ref().take(max).collect();
+        let keys: Vec<Box<[u8]>> = std::iter::from_fn(|| self.taken.pop()).take(max).collect();
         self.bytes -= keys
             .iter()
             .map(|key| key.len() + KEY_OVERHEAD_BYTES)

@@ -238,7 +238,7 @@ impl EntryEncoder<'_> {
     }
 
     /// Runs `with` on the value of a key if it is an object.
-    pub(super) fn with_object<R>(
+    pub(crate) fn with_object<R>(
         &mut self,
         key: &Key<'_>,
         now_ms: u64,

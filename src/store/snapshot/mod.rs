@@ -6,19 +6,24 @@
 //! migration would not do. On a cluster node, each whole database is one slot.
 //!
 //! ```text
-//! walk          the order of slots and databases
-//! steps         the steps over one slot of one database, and copy-before-write
-//! open_slot     the state of a slot between two steps
-//! records       entries as RDB records, and their buffer
-//! field_ttls    the hashes with field TTLs, which not every reader accepts
-//! load          stores the keys of a snapshot
-//! changed_keys  keys that changed since a snapshot, for a Redis that replicates this server
+//! walk              the order of slots and databases
+//! steps             the steps over one slot of one database, and copy-before-write
+//! open_slot         the state of a slot between two steps
+//! records           entries as RDB records, and their buffer
+//! field_ttls        the hashes with field TTLs, which not every reader accepts
+//! load              stores the keys of a snapshot
+//!
+//! changed_keys      keys that changed since a snapshot, for a Redis that replicates this server
+//! pending_keys      the record of these keys in one database
+//! collection_edits  the changes of a large collection among them
 //! ```
 
 pub mod changed_keys;
+pub mod collection_edits;
 pub mod field_ttls;
 pub mod load;
 pub(super) mod open_slot;
+pub(super) mod pending_keys;
 pub mod records;
 mod steps;
 #[cfg(test)]

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use crate::entry::{AccessStats, FREQUENCY_MAX, Queue};
 use crate::snapshot::field_ttls::FieldTtlKeys;
 use crate::string_attributes::{Attributes, Freshness};
-use crate::value::rdb::{self, Dialect, kind, opcode};
+use crate::value::Value;
+use crate::value::rdb::{self, Dialect, StepStart, kind, opcode};
 
 /// The LFU counter of a new key in Redis. It stands for a key in the small queue without accesses,
 /// and is left out.
@@ -90,6 +91,17 @@ enum Chunk {
     Encoded(Bytes),
     /// A long string, which is encoded after the release of its lock.
     String(Bytes, Dialect),
+    /// A collection that is shorter than its encoding, and the start of what is missing of that.
+    Collection(Value, Dialect, StepStart),
+}
+
+impl Chunk {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Encoded(bytes) | Self::String(bytes, _) => bytes.len(),
+            Self::Collection(value, ..) => value.heap_bytes(),
+        }
+    }
 }
 
 /// RDB items in order. Long strings are shared with the store, not copied.
@@ -123,6 +135,15 @@ impl RecordBuffer {
             match chunk {
                 Chunk::Encoded(bytes) => write(&bytes)?,
                 Chunk::String(string, dialect) => dialect.write_long_string(&string, &mut write)?,
+                Chunk::Collection(value, dialect, from) => {
+                    let mut next = Some(from);
+                    let mut step = Vec::new();
+                    while next.is_some() {
+                        step.clear();
+                        next = rdb::encode_step(&value, dialect, next, &mut step);
+                        write(&step)?;
+                    }
+                }
             }
         }
         write(&self.tail)?;
@@ -195,6 +216,20 @@ impl RecordBuffer {
         self.push_chunk(Chunk::String(string, dialect));
     }
 
+    /// Completes the record of a large collection that is about to change. Its plain form may be
+    /// ten times its memory, so a compressed one is copied, and encoded after the release of its
+    /// lock.
+    pub(crate) fn push_rest(&mut self, value: &Value, dialect: Dialect, from: StepStart) {
+        if value.heap_bytes() < value.plain_bytes() && !matches!(dialect, Dialect::Stored(_)) {
+            return self.push_chunk(Chunk::Collection(value.clone(), dialect, from));
+        }
+
+        let mut next = Some(from);
+        while next.is_some() {
+            next = rdb::encode_step(value, dialect, next, &mut self.tail);
+        }
+    }
+
     /// Moves the items of `other`, which selects no database, behind these.
     pub(crate) fn append(&mut self, other: Self) {
         self.keys += other.keys;
@@ -209,9 +244,8 @@ impl RecordBuffer {
     }
 
     fn push_chunk(&mut self, chunk: Chunk) {
-        let (Chunk::Encoded(bytes) | Chunk::String(bytes, _)) = &chunk;
-        if !bytes.is_empty() {
-            self.chunk_bytes += self.tail.len() + bytes.len();
+        if chunk.bytes() > 0 {
+            self.chunk_bytes += self.tail.len() + chunk.bytes();
             self.chunks
                 .extend([Chunk::Encoded(Bytes::copy_from_slice(&self.tail)), chunk]);
             self.tail.clear();

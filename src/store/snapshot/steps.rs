@@ -2,7 +2,7 @@
 //!
 //! A step encodes about [`STEP_BYTES`] or [`STEP_ENTRIES`], which takes 20 to 100 µs. A large
 //! collection takes several steps, in which it must not change. Commands that write it
-//! [wait](crate::db::Db::delays_write). A write that cannot wait, as in a script, encodes the rest
+//! [wait](crate::db::Db::delays_write). A write that cannot wait, as in a script, saves the rest
 //! itself.
 
 use crate::entry;
@@ -39,8 +39,17 @@ impl OpenSlot {
         if self.slot != hashed.slot || self.is_broken {
             return;
         }
-        if handle.is_some_and(|handle| self.is_current(table.key(handle))) {
-            self.complete_record(table, usize::MAX);
+        if let Some(handle) = handle
+            && let Some((_, from)) = self
+                .current
+                .take_if(|(name, _)| **name == *table.key(handle))
+        {
+            // The beginning of its record is written already, so the rest must come before all
+            // preserved keys.
+            match table.object_value(handle) {
+                Some(value) => self.rest.push_rest(value, self.dialect, from),
+                None => self.is_broken = true,
+            }
         } else if self.needs(hashed.hash) {
             // The bound is checked before the value is added, so one value of any size can be
             // saved.
@@ -50,29 +59,21 @@ impl OpenSlot {
             self.handled.insert(hashed.hash);
             let Some(handle) = handle else { return };
             let mut preserved = std::mem::take(&mut self.preserved);
-            let mut next = begin_record(self, table, handle, &mut preserved);
+            let next = begin_record(self, table, handle, &mut preserved);
             self.preserved = preserved;
-            while let Some(from) = next
-                && let Some(value) = table.object_value(handle)
-            {
-                next = rdb::encode_step(value, self.dialect, Some(from), &mut self.preserved.tail);
+            if let Some((from, value)) = next.zip(table.object_value(handle)) {
+                self.preserved.push_rest(value, self.dialect, from);
             }
         }
-    }
-
-    /// Encodes the rest of the incomplete record, if there is one, up to about `max_bytes`. Its
-    /// beginning is written already, so the rest must come before all preserved keys.
-    fn complete_record(&mut self, table: &EntryTable, max_bytes: usize) {
-        let mut rest = std::mem::take(&mut self.rest);
-        while rest.bytes() <= max_bytes && self.continue_record(table, &mut rest) {}
-        self.rest = rest;
     }
 
     /// Leaves out the keys that the walk has not reached, because their database is flushed. Only a
     /// script's flush cannot wait for a long record. The snapshot then starts over, because the
     /// rest of that record might not fit into the memory.
     pub(crate) fn end_early(&mut self, table: &EntryTable) {
-        self.complete_record(table, FLUSHED_REST_MAX_BYTES);
+        let mut rest = std::mem::take(&mut self.rest);
+        while rest.bytes() <= FLUSHED_REST_MAX_BYTES && self.continue_record(table, &mut rest) {}
+        self.rest = rest;
         self.next_hash = None;
     }
 

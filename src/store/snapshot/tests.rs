@@ -1,6 +1,7 @@
 //! Tests of the walk: each slot is saved as it was at its first step, whatever is written between
 //! the steps.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::db::collections::EditOutcome;
@@ -8,7 +9,7 @@ use crate::db::{Db, ExpiryUpdate, NewString};
 use crate::entry_table::ValueBuffer;
 use crate::key::ShardMap;
 use crate::keyspace::Keyspace;
-use crate::snapshot::changed_keys::{ChangedKeys, ChangesLost};
+use crate::snapshot::changed_keys::{ChangedKey, ChangedKeys, ChangesLost, KeyUpdate};
 use crate::snapshot::records::RecordBuffer;
 use crate::snapshot::walk::{SnapshotWalk, WalkInterrupted, WalkStep};
 use crate::value::Thresholds;
@@ -314,10 +315,18 @@ fn a_busy_database_is_saved_at_one_moment_in_bounded_memory() {
     assert!(decode(&mut records).into_keys().eq(expected));
 }
 
+/// Begins the record of changes, and takes the replica's snapshot.
+fn follow(keyspace: &Keyspace, databases: usize) -> ChangedKeys<'_> {
+    let changed = ChangedKeys::begin(keyspace, databases, 1_000);
+    let mut walk = SnapshotWalk::for_replica(keyspace, Dialect::Redis);
+    while walk.step(NOW_MS, |_| true, &mut RecordBuffer::default()) != Ok(WalkStep::Done) {}
+    changed
+}
+
 #[test]
 fn a_changed_key_of_a_cluster_node_has_its_database() {
     let (keyspace, shard) = with_databases();
-    let changed = ChangedKeys::begin(&keyspace, 16, 1_000);
+    let changed = follow(&keyspace, 16);
     set_string(keyspace.lock(shard).db(3), b"key", b"value");
     let keys = changed
         .take(shard)
@@ -329,19 +338,18 @@ fn a_changed_key_of_a_cluster_node_has_its_database() {
 #[test]
 fn a_changed_key_is_reported_once_and_within_the_bound() {
     let keyspace = Keyspace::new(ShardMap::seeded(0, 1), Policy::NoEviction, 0, 1, 0);
-    let changed = ChangedKeys::begin(&keyspace, 2, 1_000);
+    let changed = follow(&keyspace, 2);
     for value in &[b"old", b"new"] {
         set_string(keyspace.lock(0).db(1), b"key", *value);
     }
     let read = || changed.take(0)?.read(Dialect::Redis, 0);
-    let keys = read().expect("no loss");
-    assert_eq!(
-        Vec::from_iter(keys.iter().map(|key| (key.db, &key.value[..]))),
-        [(1, &b"\x00\x03new"[..])]
+    assert_matches!(
+        &read().expect("no loss")[..],
+        [ChangedKey { db: 1, update: KeyUpdate::Restore(value), .. }] if value == b"\x00\x03new"
     );
-    assert_eq!(read(), Ok(Vec::new()));
+    assert!(read().expect("no loss").is_empty());
     for number in 0..100 {
         set_string(keyspace.lock(0).db(0), &name(number), b"");
     }
-    assert_eq!(read(), Err(ChangesLost));
+    assert_matches!(read(), Err(ChangesLost));
 }

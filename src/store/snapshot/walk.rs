@@ -39,6 +39,8 @@ pub struct SnapshotWalk<'a> {
     keyspace: &'a Keyspace,
     dialect: Dialect,
     dictionaries: Option<Arc<Dictionaries>>,
+    /// Whether later changes of the slots follow the snapshot.
+    is_for_replica: bool,
     next_slot: u16,
     /// Databases in which that slot is open, as bits.
     open_dbs: u16,
@@ -51,6 +53,7 @@ impl<'a> SnapshotWalk<'a> {
             keyspace,
             dialect,
             dictionaries: None,
+            is_for_replica: false,
             next_slot: 0,
             open_dbs: 0,
         }
@@ -60,6 +63,13 @@ impl<'a> SnapshotWalk<'a> {
     pub fn for_restart(keyspace: &'a Keyspace, dictionaries: Dictionaries) -> Self {
         let mut walk = Self::new(keyspace, dictionaries.dialect());
         walk.dictionaries = Some(Arc::new(dictionaries));
+        walk
+    }
+
+    /// Begins the walk for the replica that gets the [changed keys](super::changed_keys) next.
+    pub fn for_replica(keyspace: &'a Keyspace, dialect: Dialect) -> Self {
+        let mut walk = Self::new(keyspace, dialect);
+        walk.is_for_replica = true;
         walk
     }
 
@@ -119,6 +129,15 @@ impl<'a> SnapshotWalk<'a> {
         now_ms: u64,
         out: &mut RecordBuffer,
     ) -> SlotProgress {
+        if self.is_for_replica {
+            for pending in shard
+                .dbs_mut()
+                .filter_map(|db| db.observers.changed_keys_mut())
+            {
+                pending.begin_slot(slot);
+            }
+        }
+
         let used: Vec<usize> = shard
             .dbs()
             .filter(|(_, db)| db.table.index.slot_len(slot) > 0)

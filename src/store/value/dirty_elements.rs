@@ -21,10 +21,12 @@ pub enum Tracker {
     Log,
     /// A migration or the first copy to a replica, until its end.
     Copy,
+    /// A Redis that replicates this server, until its connection ends.
+    Redis,
 }
 
 impl Tracker {
-    pub const ALL: [Self; 2] = [Self::Log, Self::Copy];
+    pub const ALL: [Self; 3] = [Self::Log, Self::Copy, Self::Redis];
 }
 
 /// The trackers of a collection, each with its record of the changes. There are usually none, so

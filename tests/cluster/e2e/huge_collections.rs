@@ -9,7 +9,7 @@ use support::cluster::Cluster;
 use support::documents::info;
 use support::files::directory;
 use support::huge_keys::{
-    Filling, compressed_bytes, digests, limit, promised_peak_bytes, settled_bytes,
+    Filling, compressed_bytes, digests, limit, promised_peak_bytes, settled_bytes, while_editing,
 };
 use support::limits::peak_bytes;
 
@@ -60,7 +60,9 @@ fn assert_survives_each_way(filling: Filling) {
         let names = [owner - 1, owner]
             .map(|node| info(&mut cluster.connect(node), "compression_dictionary"));
         let before = sent_bytes(&cluster);
-        move_database(&cluster, owner);
+        while_editing(gateway(&cluster, 0), 1, &expected, || {
+            move_database(&cluster, owner)
+        });
         check("a move", &cluster, owner);
 
         // Nodes need not agree on a dictionary, and send plain elements until they do. A move
@@ -80,6 +82,16 @@ fn assert_survives_each_way(filling: Filling) {
     }
     cluster.wait_ok();
     check("RENAME", &cluster, 2);
+
+    // One of the other two is the replica, and misses edits.
+    for away in [0, 1] {
+        cluster.stop(away);
+        while_editing(gateway(&cluster, 2), 1, &expected, || {
+            cluster.run(away, 3);
+            cluster.wait_ok();
+        });
+        check("a catch-up", &cluster, 2);
+    }
 
     cluster.stop_together(&[0, 1, 2]);
     for number in 0..3 {
@@ -111,4 +123,10 @@ fn a_queue_survives_each_way() {
 #[ignore = "nightly"]
 fn a_hash_survives_each_way() {
     assert_survives_each_way(Filling::Hash);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_full_queue_survives_each_way() {
+    assert_survives_each_way(Filling::FullQueue);
 }

@@ -466,10 +466,7 @@ impl<'a> HashRef<'a> {
 
     /// Calls `each` with the name, value and expiration time (Unix ms) of every field, expired ones
     /// included.
-    pub(crate) fn for_each_field(
-        self,
-        mut each: impl FnMut(Element<'a>, Element<'a>, Option<u64>),
-    ) {
+    pub fn for_each_field(self, mut each: impl FnMut(Element<'a>, Element<'a>, Option<u64>)) {
         match self {
             Self::Packed(pack) => {
                 let mut elements = pack.iter();

@@ -599,5 +599,6 @@ impl DoubleEndedIterator for ListIter<'_> {
 }
 
 pub(crate) mod quicklist;
+pub use quicklist::Splice;
 #[cfg(test)]
 mod tests;

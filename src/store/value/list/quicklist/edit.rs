@@ -29,21 +29,21 @@ pub(crate) enum EditStep<'a> {
 
 /// Chunks that a copy has, and that have not changed since it got them.
 #[derive(Clone, Debug)]
-struct KeptRange {
+pub(super) struct KeptRange {
     /// Present numbers of the chunks.
-    chunks: Range<usize>,
+    pub(super) chunks: Range<usize>,
     /// Number of their first element in the copy.
-    first: usize,
-    elements: usize,
+    pub(super) first: usize,
+    pub(super) elements: usize,
 }
 
 /// The state of a copy after the last edit.
 #[derive(Debug, Default)]
 pub(in crate::value) struct CopyState {
     /// Number of elements in the copy.
-    len: usize,
+    pub(super) len: usize,
     /// In order, and none is empty.
-    kept: Vec<KeptRange>,
+    pub(super) kept: Vec<KeptRange>,
 }
 
 impl CopyState {
@@ -222,6 +222,16 @@ impl QuickList {
         let kept_chunks: usize = copy.kept.iter().map(|kept| kept.chunks.len()).sum();
         let kept_elements: usize = copy.kept.iter().map(|kept| kept.elements).sum();
         Some(self.chunks.len() - kept_chunks + usize::from(kept_elements < copy.len))
+    }
+
+    /// Plain bytes of the chunks that a copy lacks. `None` if the tracker does not track this list.
+    pub(crate) fn changed_bytes(&self, id: TrackerId) -> Option<usize> {
+        let kept = &self.trackers.get(id)?.kept;
+        let starts = [0].into_iter().chain(kept.iter().map(|it| it.chunks.end));
+        let ends = kept.iter().map(|it| it.chunks.start);
+        let gaps = starts.zip(ends.chain([self.chunks.len()]));
+        let chunks = gaps.flat_map(|(start, end)| self.chunks.range(start..end));
+        Some(chunks.map(ListChunk::plain_len).sum())
     }
 
     /// Passes the steps of the next edit to `visit`, with about `bytes` of new chunks at most.

@@ -10,9 +10,11 @@
 mod chunk;
 mod convert;
 mod edit;
+mod splice;
 
 pub(crate) use crate::value::list::quicklist::chunk::{ChunkRef, NewChunk};
 pub(crate) use crate::value::list::quicklist::edit::{EditApplier, EditStep};
+pub use crate::value::list::quicklist::splice::Splice;
 
 use super::{ChunkLimit, ListEnd, take_end};
 use crate::cpu;

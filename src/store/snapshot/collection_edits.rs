@@ -1,0 +1,118 @@
+//! The changes of a large collection in bounded steps, for a Redis that replicates this server.
+//!
+//! A [tracker](crate::value::dirty_elements) has the changes since the replica got the collection.
+//! Without one, the replica's copy is cleared and filled again, while a new tracker records what
+//! changes meanwhile.
+
+use crate::value::dirty_elements::{Tracker, TrackerId};
+use crate::value::list::Splice;
+use crate::value::rdb::{self, CollectionDelta, Dialect, PartStart};
+use crate::value::{Value, ValueType};
+
+/// Approximate bytes of a list that one step takes.
+const LIST_STEP_BYTES: usize = 128 * 1024;
+
+/// A change of the replica's copy.
+#[derive(Debug)]
+pub enum CollectionEdit {
+    /// Removes all elements.
+    Clear,
+    Splice(Splice),
+    /// Removes these fields or members.
+    Remove(ValueType, Vec<Box<[u8]>>),
+    /// Adds or replaces the fields or members of this hash, set or sorted set.
+    Add(Value),
+}
+
+/// Whether a value is sent as edits. Redis's commands cannot build every state of a stream.
+pub(crate) fn is_sent_as_edits(value: &Value) -> bool {
+    rdb::needs_parts(value) && !matches!(value, Value::Stream(_))
+}
+
+/// The progress of the scan that fills an empty copy of a hash, set or sorted set.
+#[derive(Debug, Default)]
+enum Scan {
+    #[default]
+    Done,
+    Begun(Option<PartStart>),
+}
+
+/// The edits of one collection, from the first step until the copy equals it.
+#[derive(Debug, Default)]
+pub(super) struct EditSteps {
+    scan: Scan,
+    /// Approximate bytes of the edits so far.
+    pub(super) bytes: usize,
+    /// The edits of the latest step.
+    pub(super) edits: Vec<CollectionEdit>,
+}
+
+impl EditSteps {
+    /// Begins with an empty copy. Returns its tracker; `None` if the value is not sent as edits.
+    pub(super) fn start_over(&mut self, value: &mut Value) -> Option<TrackerId> {
+        if !is_sent_as_edits(value) {
+            return None;
+        }
+        let tracker = value.track_changes(Tracker::Redis)?;
+
+        self.scan = match value {
+            Value::List(list) => {
+                list.chunks_mut()?.clear_copy(tracker);
+                Scan::Done
+            }
+            _ => Scan::Begun(None),
+        };
+        self.edits.push(CollectionEdit::Clear);
+        Some(tracker)
+    }
+
+    /// Takes the next edits. Returns whether the copy then equals the value.
+    pub(super) fn step(&mut self, value: &mut Value, tracker: TrackerId) -> bool {
+        if let Value::List(list) = value {
+            // A busy queue changes at its front in each step, which must not starve its back.
+            let end = self.bytes + LIST_STEP_BYTES;
+            while self.bytes < end
+                && let Some(chunks) = list.chunks_mut()
+                && let Some(splice) = chunks.take_splice(tracker, LIST_STEP_BYTES)
+            {
+                self.bytes += splice.added.iter().map(|it| it.len() + 1).sum::<usize>();
+                self.edits.push(CollectionEdit::Splice(splice));
+            }
+        } else {
+            self.add_changed_elements(value, tracker);
+            self.add_part(value);
+        }
+
+        matches!(self.scan, Scan::Done) && value.changed_len(tracker) == Some(0)
+    }
+
+    fn add_changed_elements(&mut self, value: &mut Value, tracker: TrackerId) {
+        let mut delta = Vec::new();
+        rdb::encode_delta(value, tracker, Dialect::Internal, &mut delta);
+        self.bytes += delta.len();
+
+        if let Ok(CollectionDelta::Elements { removed, present }) = CollectionDelta::decode(&delta)
+        {
+            if !removed.is_empty() {
+                let of_type = value.value_type();
+                self.edits.push(CollectionEdit::Remove(of_type, removed));
+            }
+            self.edits.extend(present.map(CollectionEdit::Add));
+        }
+    }
+
+    fn add_part(&mut self, value: &mut Value) {
+        let Scan::Begun(from) = std::mem::take(&mut self.scan) else {
+            return;
+        };
+        let mut part = Vec::new();
+        if let Some(next) = rdb::encode_part(value, Dialect::Internal, from, &mut part) {
+            self.scan = Scan::Begun(Some(next));
+        }
+
+        // The last part may be empty.
+        self.bytes += part.len();
+        self.edits
+            .extend(Value::decode(&part).map(CollectionEdit::Add));
+    }
+}
