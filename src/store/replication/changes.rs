@@ -293,8 +293,15 @@ impl LogWriter<'_> {
     }
 
     /// Seals the open changeset, and keeps about `sealed_bytes_max` of sealed changesets. `None` if
-    /// nothing has changed.
-    pub(super) fn seal(&mut self, sealed_bytes_max: usize) -> Option<Arc<Changeset>> {
+    /// nothing has changed, or if the log is dropped.
+    ///
+    /// Each node holds a changeset in one piece. So a collection that would take more than
+    /// `collection_bytes_max` in it drops the log, and replicas copy that key in parts.
+    pub(super) fn seal(
+        &mut self,
+        sealed_bytes_max: usize,
+        collection_bytes_max: usize,
+    ) -> Option<Arc<Changeset>> {
         self.log.has_gap = false;
         if self.log.is_open_changeset_empty() {
             return None;
@@ -309,12 +316,18 @@ impl LogWriter<'_> {
         while self.log.unsealed_bytes() < end
             && let Some(name) = listed.next()
         {
-            self.record_listed(&self.encoder.table.shard_map.key(&name));
+            let key = self.encoder.table.shard_map.key(&name);
+            let fits = self.collection_bytes(&key) <= collection_bytes_max;
+            if fits {
+                self.record_listed(&key);
+            }
+
             // A full changeset is dropped only if more keys would follow in it. A bounded step ends
             // before that.
             let is_last = is_bounded || listed.len() == 0;
-            if self.log.unsealed_bytes() > CHANGESET_BYTES_MAX || !is_last && self.log.is_full() {
-                for name in listed {
+            let is_too_long = !fits || self.log.unsealed_bytes() > CHANGESET_BYTES_MAX;
+            if is_too_long || !is_last && self.log.is_full() {
+                for name in listed.chain([name]) {
                     self.stop_tracker(&name);
                 }
                 self.drop_changesets();
@@ -328,6 +341,23 @@ impl LogWriter<'_> {
             self.log.list(&name);
         }
         Some(self.log.seal(sealed_bytes_max))
+    }
+
+    /// Approximate bytes that the records of a listed collection will take. Strings are shared with
+    /// the store, and the trackers of other collections than lists are bounded.
+    fn collection_bytes(&mut self, key: &Key<'_>) -> usize {
+        let measure = |value: &mut Value| match (value.tracker(Tracker::Log), value) {
+            (Some(tracker), Value::List(list)) => list.chunks_mut()?.changed_bytes(tracker),
+            (Some(_), _) | (_, Value::Str(_)) => None,
+            (None, value) => Some(value.heap_bytes()),
+        };
+        if !self.log.has_slot(key.hashed.slot) {
+            return 0;
+        }
+        self.encoder
+            .with_object(key, 0, measure)
+            .flatten()
+            .unwrap_or(0)
     }
 
     /// Encodes the changed elements of a listed key, or its whole entry, or its absence.

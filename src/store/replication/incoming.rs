@@ -122,8 +122,6 @@ struct PartialCollection {
     key: Box<[u8]>,
     value: Value,
     arrival: Arrival,
-    /// The memory of the outdated value, which the ledger has already, and which this one frees.
-    replaced_bytes: usize,
     /// It has its last part, but its shard was locked.
     is_complete: bool,
 }
@@ -592,15 +590,14 @@ impl IncomingSlots {
                 let Some(mut shard) = self.lock_hidden(keyspace, key.slot)? else {
                     return Ok(false);
                 };
-                let db = shard.db(ONLY_DB);
-                let replaced_bytes = db.peek(key).map_or(0, |found| db.entry_bytes(found));
-                drop(shard);
+                // The node may have no room for the outdated value beside the new one.
+                HiddenKey::new(shard.db(ONLY_DB), key)?.put(None, now_ms)?;
+                self.release(shard);
 
                 PartialCollection {
                     key: key.bytes.into(),
                     value: append(None)?,
                     arrival: Arrival::new(keyspace),
-                    replaced_bytes,
                     is_complete: false,
                 }
             }
@@ -642,9 +639,7 @@ impl IncomingSlots {
         }
 
         let bytes = key.bytes.len() + partial.value.heap_bytes() + ENTRY_OVERHEAD_BYTES;
-        let grown_bytes = partial
-            .arrival
-            .claim(bytes.saturating_sub(partial.replaced_bytes));
+        let grown_bytes = partial.arrival.claim(bytes);
         self.make_room(keyspace, key.shard, grown_bytes)
     }
 

@@ -68,7 +68,9 @@ impl ShardGuard<'_> {
     /// must skip reserved shards.
     pub fn seal(&mut self) -> Option<Arc<Changeset>> {
         let bytes_max = self.keyspace.backlog_bytes_max();
-        self.existing_db_mut(ONLY_DB)?.log_writer()?.seal(bytes_max)
+        let margin_bytes = self.keyspace.ledger.budget().margin() as usize;
+        let mut writer = self.existing_db_mut(ONLY_DB)?.log_writer()?;
+        writer.seal(bytes_max, margin_bytes)
     }
 }
 

@@ -848,3 +848,43 @@ fn the_times_of_consumer_groups_are_converted_to_the_clock_of_the_target() {
         assert_eq!(send_and_compare(), entries, "the change is sent as a delta");
     }
 }
+
+#[test]
+fn a_collection_beyond_the_margin_leaves_the_log_to_a_copy() {
+    let source = keyspace(0, Policy::NoEviction, 1);
+    source.set_limit_bytes(64 << 20);
+    let slot = source.shard_map().key(&name("list")).hashed.slot;
+    let first = source.lock(0).log_slots(&[slot]);
+    let push = |count: usize| {
+        let key = name("list");
+        let key = source.shard_map().key(&key);
+        let edit = |list: &mut List| {
+            for _ in 0..count {
+                list.push(
+                    ListEnd::Right,
+                    [&[b'x'; 1_000][..]].into_iter(),
+                    &Thresholds::default(),
+                );
+            }
+            EditOutcome::changed(())
+        };
+        let mut shard = source.lock(0);
+        let db = shard.db(0);
+        db.edit_value(&key, db.peek(&key), START_MS, edit)
+            .expect("room");
+        shard.seal()
+    };
+
+    // The margin is 20 MB. A list beyond it stays in the log as long as its edits are smaller.
+    for _ in 0..3 {
+        assert!(push(10_000).is_some());
+    }
+    assert_eq!(push(25_000), None);
+
+    assert!(push(1).is_some_and(|changeset| changeset.bytes() < 20_000));
+    source
+        .lock(0)
+        .log_key(&source.shard_map().key(&name("list")));
+    assert_eq!(source.lock(0).seal(), None);
+    assert_eq!(source.lock(0).changesets_from(first), None);
+}
