@@ -630,6 +630,18 @@ impl Config {
         }
     }
 
+    /// The input that waits unexecuted while its client reads no replies, if these are longer than
+    /// their requests. Beyond it the requests run, because the later ones may be writes.
+    pub fn waiting_reads_bytes(&self) -> u64 {
+        let eighth = Budget::of(self.maxmemory.bytes()).last_eighth();
+        let limits = [self.client_query_buffer_limit, self.request_limit_bytes()];
+        let halves = limits
+            .into_iter()
+            .filter(|limit| *limit > 0)
+            .map(|limit| limit / 2);
+        halves.fold(eighth.cast_unsigned(), u64::min)
+    }
+
     /// `cluster-node-timeout`.
     pub fn node_timeout(&self) -> Duration {
         Duration::from_millis(self.cluster_node_timeout)

@@ -3,6 +3,7 @@
 use std::thread;
 
 use support::client::encode;
+use support::documents::count;
 use support::frame::Frame;
 use support::server::{Server, wait_until};
 
@@ -103,6 +104,25 @@ fn writes_behind_unread_replies_may_exceed_the_bound_of_a_request() {
     }
     for _ in 0..WRITES {
         client.expect("OK");
+    }
+}
+
+#[test]
+fn reads_wait_as_requests_until_their_client_takes_the_replies() {
+    const READS: usize = 200_000;
+    let server = Server::start(&["--maxmemory", "166mb"]);
+    let mut observer = server.connect();
+    let key = "k".repeat(70);
+    observer.check(&format!("HSET {key} field {}", "v".repeat(300)), "1");
+
+    let mut client = server.connect();
+    let requests = encode(&["HGETALL", &key]).repeat(READS);
+    client.send_raw(&requests);
+    let unsent_bytes = count(&mut observer, "client_recent_max_output_buffer");
+    assert!(unsent_bytes < requests.len() / 8, "{unsent_bytes}");
+
+    for _ in 0..READS {
+        assert_eq!(client.receive().items().len(), 2);
     }
 }
 

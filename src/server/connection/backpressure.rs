@@ -5,8 +5,8 @@
 //! client that writes its whole pipeline before it reads would now wait forever, and so would the
 //! server. After [`DEADLOCK_MS`] without progress the connection therefore reads on, within the
 //! bound for one request and `client-query-buffer-limit`. From then on, requests run while they
-//! take more memory than the unsent replies. So a pipeline of reads waits mostly as requests, and
-//! one of writes as replies.
+//! take more memory than the unsent replies, so a pipeline of writes waits as replies. One of reads
+//! would only grow, so it waits as requests for as long as the promised peak has room for those.
 //!
 //! A client that has not authenticated gets none of this. While more than
 //! [`UNAUTHENTICATED_OUTPUT_BYTES`] of its replies are unsent, nothing is read from it.
@@ -97,7 +97,11 @@ impl Connection {
         match self.backpressure {
             _ if self.is_unauthenticated() => UNAUTHENTICATED_OUTPUT_BYTES,
             Backpressure::Relaxed if configured != 0 => {
-                configured.max(self.guard.client.query_bytes.load(Ordering::Relaxed) as u64)
+                let input_bytes = self.guard.client.query_bytes.load(Ordering::Relaxed) as u64;
+                if self.has_longer_replies && input_bytes <= config.waiting_reads_bytes() {
+                    return configured;
+                }
+                configured.max(input_bytes)
             }
             _ => configured,
         }

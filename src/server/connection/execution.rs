@@ -189,6 +189,8 @@ impl Connection {
             // A long request or reply ends the batch, so that its memory is freed or counted before
             // the next request.
             if reply.pending_bytes() as u64 > reply_bytes_max || length > READ_BYTES {
+                let reply_bytes = start.map_or(reply.pending_bytes(), |it| reply.bytes_since(it));
+                self.has_longer_replies = reply_bytes > input.len() - rest.len();
                 break;
             }
         }

@@ -86,6 +86,8 @@ pub(crate) struct Connection {
     /// Input in the worker's `ReadBatch`, to be executed in the next poll.
     batched: Option<BatchedInput>,
     backpressure: Backpressure,
+    /// In the last batch that was cut short, the replies were longer than their requests.
+    has_longer_replies: bool,
     /// The client may have a share of `maxmemory-clients`, or be in its TLS handshake.
     must_report: bool,
     /// The TLS handshake has yet to show whether the client's certificate names a user.
@@ -175,6 +177,7 @@ impl Connection {
             movable,
             batched: None,
             backpressure: Backpressure::Normal,
+            has_longer_replies: false,
             must_report: true,
             pause: None,
             waiting: None,
