@@ -10,6 +10,7 @@
 //! skip           finds the end of a value without decoding it
 //! skipped        counts the keys that a reader leaves out
 //! reader         the items of a stream of bytes, and its checksum
+//! part           a part of a large collection, as that reader gives it
 //! file           the items of a file, whose long values are not held
 //! version        the RDB versions that Larder writes
 //! writer         writes a file in sections with checksums
@@ -25,6 +26,7 @@ pub mod expansion;
 pub mod file;
 pub mod function_dump;
 pub mod item;
+pub mod part;
 pub mod reader;
 pub mod restart;
 pub mod section;

@@ -1,10 +1,11 @@
 //! Reads an RDB stream from its start to its end, in batches of whole items. It holds one batch, or
-//! one item that is larger, and verifies the checksum at the end. On request it splits large
-//! collections into parts, so that no batch grows with them.
+//! one item that is larger, and verifies the checksum at the end. It splits large collections into
+//! [parts](crate::part), so that no batch grows with them.
 
 use std::io::{self, BufRead, BufReader, Read};
 
 use crate::item::{self, Format, FormatError, HEADER_BYTES, Item, RESTART_HEADER};
+use crate::part::{Part, StreamEnd};
 use crate::{expansion, skip};
 use larder_base::crc64::continue_crc64;
 use larder_store::staging::PartNumber;
@@ -35,7 +36,7 @@ pub struct Batch {
     pub db: u64,
     pub bytes: Vec<u8>,
     /// If set, the only item is a key with some elements of a large collection.
-    pub part: Option<PartNumber>,
+    pub part: Option<Part>,
 }
 
 impl Batch {
@@ -75,6 +76,7 @@ struct SplitKey {
     /// All bytes of its item before the number of elements.
     head: Vec<u8>,
     kind: u8,
+    all_elements: u64,
     elements_left: u64,
     next_index: u64,
 }
@@ -92,12 +94,11 @@ pub struct BatchReader<R> {
     /// Number of bytes before `unread`.
     position: u64,
     has_ended: bool,
-    splits_keys: bool,
     split_key: Option<SplitKey>,
 }
 
 impl<R: Read> BatchReader<R> {
-    /// Reads the header. An item of more than `item_max_bytes` will be an error.
+    /// Reads the header. An item or a part of more than `item_max_bytes` will be an error.
     ///
     /// # Errors
     /// The source fails, or is no RDB file.
@@ -120,18 +121,8 @@ impl<R: Read> BatchReader<R> {
             checksum,
             position,
             has_ended: false,
-            splits_keys: false,
             split_key: None,
         })
-    }
-
-    /// Splits each large collection into [parts](Batch::part). The limit for an item then applies to
-    /// their elements. The last part of a stream has its metadata and groups, and no entries.
-    pub fn in_parts(self) -> Self {
-        Self {
-            splits_keys: true,
-            ..self
-        }
     }
 
     /// Number of bytes up to the end of the last batch.
@@ -183,10 +174,7 @@ impl<R: Read> BatchReader<R> {
 
     /// Reads to the end of the value that begins at `start`, or begins to split it.
     fn read_value(&mut self, kind: u8, start: usize) -> Result<(), ReadError> {
-        let prefix_bytes = skip::bytes_before_count(kind)
-            .or(skip::is_divisible_stream(kind).then_some(0))
-            .filter(|_| self.splits_keys);
-        let Some(prefix_bytes) = prefix_bytes else {
+        let Some(prefix_bytes) = Part::bytes_before_count(kind) else {
             return self.scan(start, |value| skip::value(value, kind)).map(drop);
         };
 
@@ -199,6 +187,7 @@ impl<R: Read> BatchReader<R> {
             self.split_key = Some(SplitKey {
                 head,
                 kind,
+                all_elements: count,
                 elements_left: count,
                 next_index: 0,
             });
@@ -213,23 +202,23 @@ impl<R: Read> BatchReader<R> {
         put_length(&mut bytes, count);
         bytes.append(&mut self.take(end));
 
-        let mut is_last = count == key.elements_left;
-        if skip::is_divisible_stream(key.kind) {
-            is_last = count == 0;
-            let end = match is_last {
-                true => self.take_stream_end(key.kind)?,
-                false => stream_end(key.kind, &bytes[key.head.len()..]),
-            };
-            bytes.extend(end);
+        let is_stream = skip::is_divisible_stream(key.kind);
+        let mut part = Part {
+            number: PartNumber {
+                index: key.next_index,
+                is_last: count == if is_stream { 0 } else { key.elements_left },
+            },
+            elements: count,
+            all_elements: key.all_elements,
+            stream_end: None,
+        };
+        if is_stream {
+            part.stream_end = Some(self.end_stream(&key, part.number.is_last, &mut bytes)?);
         }
 
-        let part = PartNumber {
-            index: key.next_index,
-            is_last,
-        };
         key.elements_left -= count;
         key.next_index += 1;
-        self.split_key = (!part.is_last).then_some(key);
+        self.split_key = (!part.number.is_last).then_some(key);
 
         Ok(Batch {
             format: self.format,
@@ -239,15 +228,24 @@ impl<R: Read> BatchReader<R> {
         })
     }
 
-    /// Takes what follows the nodes of a stream, as the end of a stream without entries.
-    fn take_stream_end(&mut self, kind: u8) -> Result<Vec<u8>, ReadError> {
-        let (_, start) = self.scan(0, |length| length.number())?;
-        let ((), end) = self.scan(start, |rest| skip::stream_after_length(rest, kind))?;
+    /// Appends what follows the nodes in a part of a stream.
+    fn end_stream(
+        &mut self,
+        key: &SplitKey,
+        is_last: bool,
+        part: &mut Vec<u8>,
+    ) -> Result<StreamEnd, ReadError> {
+        if !is_last {
+            let end = stream_end(key.kind, &part[key.head.len()..]);
+            part.extend_from_slice(&end);
+            return Ok(StreamEnd::Added { bytes: end.len() });
+        }
 
-        let mut bytes = Vec::new();
-        put_length(&mut bytes, 0);
-        bytes.extend_from_slice(&self.take(end)[start..]);
-        Ok(bytes)
+        let (entries, start) = self.scan(0, |length| length.number())?;
+        let ((), end) = self.scan(start, |rest| skip::stream_after_length(rest, key.kind))?;
+        put_length(part, 0);
+        part.extend_from_slice(&self.take(end)[start..]);
+        Ok(StreamEnd::Original { entries })
     }
 
     /// Reads the elements of one part, `most` at most. Returns their number and their end.
@@ -333,12 +331,12 @@ impl<R: Read> BatchReader<R> {
 
 /// Whether the body of a DUMP payload is a collection of more than one part.
 pub fn is_large_collection(body: &[u8]) -> bool {
-    let is_divisible =
-        |kind: &u8| skip::bytes_before_count(*kind).is_some() || skip::is_divisible_stream(*kind);
-    body.first().is_some_and(is_divisible) && body.len() + expansion::of_value(body) > PART_BYTES
+    body.first()
+        .is_some_and(|kind| Part::bytes_before_count(*kind).is_some())
+        && body.len() + expansion::of_value(body) > PART_BYTES
 }
 
-/// Reads the body of a DUMP payload [in parts](BatchReader::in_parts), as the only key of a file.
+/// Reads the body of a DUMP payload in parts, as the only key of a file.
 ///
 /// # Errors
 /// The body is empty.
@@ -363,7 +361,7 @@ pub fn parts_of_key(
     // Zeros stand for a file without a checksum.
     let end = [opcode::END].as_slice().chain(io::repeat(0));
     let file = io::Cursor::new(head).chain(value).chain(end);
-    Ok(BatchReader::open(file, usize::MAX)?.in_parts())
+    BatchReader::open(file, usize::MAX)
 }
 
 /// The unread bytes of a reader from some position on, and then those of its source.

@@ -121,40 +121,35 @@ impl Read for ShortReads<'_> {
 
 /// A reader that started over after each read would take hours.
 #[test]
-fn a_large_set_is_read_whole_or_in_parts_however_short_the_reads_are() {
+fn a_large_set_is_read_in_parts_however_short_the_reads_are() {
     const MEMBERS: u64 = 2_000_000;
+    let mut value = vec![kind::SET];
+    rdb::put_length(&mut value, MEMBERS);
+    for member in 0..MEMBERS {
+        rdb::put_text(&mut value, &member.to_le_bytes());
+    }
     let mut records = RecordBuffer::default();
-    records.push(KeyMeta::default(), b"set", |out| {
-        out.push(kind::SET);
-        rdb::put_length(out, MEMBERS);
-        for member in 0..MEMBERS {
-            rdb::put_text(out, &member.to_le_bytes());
-        }
-    });
+    records.push(KeyMeta::default(), b"set", |out| out.extend(&value));
     let writer = SnapshotWriter::begin(Vec::new(), RdbVersion::Redis70, 1).expect("memory");
     let file = writer.finish(&mut records).expect("memory").0;
 
-    let open = |max_bytes| BatchReader::open(ShortReads(&file), max_bytes).expect("a header");
-    for (mut reader, is_split) in [(open(usize::MAX), false), (open(1 << 20).in_parts(), true)] {
-        let mut next = 0_u64;
-        let mut parts = Vec::new();
-        while let Some(batch) = reader.next_batch().expect("a valid file") {
-            parts.extend(batch.part);
-            for (_, item) in batch.items().flatten() {
-                let Item::Key(key) = item else { continue };
-                let mut members = RdbReader::new(key.body);
-                for _ in 0..members.number().expect("a count") {
-                    assert_eq!(*members.string().expect("a member"), next.to_le_bytes());
-                    next += 1;
-                }
-            }
+    let mut reader = BatchReader::open(ShortReads(&file), 1 << 20).expect("a header");
+    let mut numbers = Vec::new();
+    let mut rejoined = Vec::new();
+    while let Some(batch) = reader.next_batch().expect("a valid file") {
+        for (_, item) in batch.items().flatten() {
+            let Item::Key(key) = item else { continue };
+            let part = batch.part.expect("a part");
+            assert_eq!(RdbReader::new(key.body).number(), Ok(part.elements));
+            part.rejoin(&key, &mut rejoined).expect("a part");
+            numbers.push(part.number);
         }
+    }
 
-        assert_eq!((next, parts.len() > 1), (MEMBERS, is_split));
-        for (index, part) in (0..).zip(&parts) {
-            let is_last = index + 1 == parts.len() as u64;
-            assert_eq!(*part, PartNumber { index, is_last });
-        }
+    assert!(rejoined == value && numbers.len() > 1);
+    for (index, number) in (0..).zip(&numbers) {
+        let is_last = index + 1 == numbers.len() as u64;
+        assert_eq!(*number, PartNumber { index, is_last });
     }
 }
 

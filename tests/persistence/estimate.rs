@@ -19,12 +19,12 @@ use tempfile::TempDir;
 
 const KEYS: usize = 10_000;
 
-fn estimate(words: &[&str]) -> Finished {
+pub(crate) fn estimate(words: &[&str]) -> Finished {
     tool::run(Command::new(larder_path()).arg("estimate").args(words), b"")
 }
 
 #[track_caller]
-fn estimated_bytes(output: &Finished) -> f64 {
+pub(crate) fn estimated_bytes(output: &Finished) -> f64 {
     bytes_after(output, "Larder would need about ")
 }
 

@@ -1,5 +1,5 @@
-//! An import sends and compares every large collection in parts, and sends them again if the target
-//! loses some.
+//! Imports and exports take every large collection in parts. An import sends them again if the
+//! target loses some.
 
 use std::io::{self, Read};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use support::client::Client;
-use support::data::{assert_equal, contents, larder, pipeline};
+use support::data::{assert_equal, contents, larder, pipeline, start_loaded, wait_for_info};
 use support::documents::{Kind, Shape, noise};
 use support::files::directory;
 use support::frame::Frame;
@@ -57,6 +57,52 @@ fn no_collection_is_sent_fetched_or_compared_in_one_piece() {
     copy.check("CONFIG SET maxmemory-clients 0", "OK");
     assert_equal(&contents(&mut copy, 1), &contents(&mut client, 1));
     assert_eq!(summary(&target), summary(&source));
+}
+
+#[test]
+fn an_export_joins_the_parts_of_each_type_for_its_reader() {
+    const LATER_MS: usize = 9_000_000_000_000;
+    let source = Server::start(&[]);
+    let mut client = source.connect();
+    for command in [
+        "RPUSH list",
+        "SADD set",
+        "ZADD sorted 1",
+        "XADD stream * job",
+        "HSET hash",
+    ] {
+        let value = if command == "HSET hash" { " value" } else { "" };
+        let commands = (0..4_000).map(|number| format!("{command} {number:x>200}{value}"));
+        pipeline(&mut client, commands);
+    }
+    // Most parts of the hash have no field with a TTL.
+    let field = format!("{:x>200}", 1);
+    let others = [
+        "XGROUP CREATE stream group 0",
+        "XREADGROUP GROUP group worker COUNT 500 STREAMS stream >",
+        &format!("HPEXPIREAT hash {LATER_MS} FIELDS 1 {field}"),
+        "EXPIRE list 100000",
+    ];
+    pipeline(&mut client, others.map(String::from));
+
+    for reader in ["redis", "valkey"] {
+        let (_dir, dir) = directory();
+        let file = format!("{dir}/dump.rdb");
+        let exported = larder(source.address(), &["export", &file, "--for", reader]);
+        assert!(exported.status.success(), "{}", exported.all());
+
+        let peer = match reader {
+            "redis" => Server::start_redis(&["--dir", &dir]),
+            _ => Server::start_valkey(&["--dir", &dir]),
+        };
+        for server in peer.into_iter().chain([start_loaded(&["--dir", &dir])]) {
+            let mut copy = server.connect();
+            wait_for_info(&mut copy, "loading", "0");
+            assert_equal(&contents(&mut copy, 1), &contents(&mut client, 1));
+            let question = format!("HPEXPIRETIME hash FIELDS 1 {field}");
+            copy.check(&question, &format!("[{LATER_MS}]"));
+        }
+    }
 }
 
 /// An address that leads to `target`. Whenever a connection has sent [`HALFWAY_BYTES`] more, another

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use super::estimate::{estimate, estimated_bytes};
 use support::data::{larder, start_loaded, wait_for_info};
 use support::documents::{Kind, Shape, count};
 use support::files::directory;
@@ -59,6 +60,10 @@ fn assert_survives_each_way(filling: Filling) {
     assert!(exported.status.success(), "{}", exported.all());
     check("the export", &original);
     import("the import of the export", &[&export]);
+
+    let estimated = estimated_bytes(&estimate(&[&export])) / bytes as f64;
+    println!("{filling:?}: an estimate of {estimated:.2} times the memory");
+    assert!((0.8..1.25).contains(&estimated), "{estimated}");
 
     let follower = start(&[]);
     while_editing(address, 0, &expected, || follow(&follower, address));

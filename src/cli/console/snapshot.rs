@@ -80,7 +80,7 @@ fn transfer(
 fn copy_functions(link: &mut ReplicationLink<'_>, sink: &mut impl Write) -> anyhow::Result<u64> {
     let mut writer =
         SnapshotWriter::begin(sink, RdbVersion::Redis70, Rng::from_entropy().next_u64())?;
-    link.read_snapshot(false, |batch| {
+    link.read_snapshot(|batch| {
         for (_, item) in batch.items().flatten() {
             if let Item::Function(source) = item {
                 writer.function(&source)?;

@@ -36,13 +36,14 @@ use larder_persistence::file::ReplacingFile;
 use larder_persistence::redis::replicaof::source::ReplicationLink;
 use larder_persistence::save::SLOTS_FIELD;
 use larder_rdb::item::{Item, KeyRecord};
+use larder_rdb::part::Part;
 use larder_rdb::version::RdbVersion;
 use larder_rdb::writer::SnapshotWriter;
 use larder_redis_client::endpoint::ServerTarget;
 use larder_redis_client::topology::Topology;
 use larder_store::snapshot::records::RecordBuffer;
-use larder_store::value::Thresholds;
-use larder_store::value::rdb::{self, kind};
+use larder_store::value::rdb::{self, Dialect, MalformedValue, kind};
+use larder_store::value::{Thresholds, ValueRef};
 
 /// Rounds over the nodes, and the pause between two.
 const ROUNDS_MAX: usize = 10;
@@ -251,14 +252,17 @@ impl<W: Write> Export<'_, W> {
         self.has_read_node = true;
 
         link.request_snapshot()?;
-        let copied = link.read_snapshot(false, |batch| {
+        let copied = link.read_snapshot(|batch| {
             for (db, item) in batch.items().flatten() {
                 let written = match item {
                     Item::Key(key)
                         if !self.slots.contains(spread.slot_in(db as usize, &key.name)) =>
                     {
-                        self.add_key(db, &key)?;
-                        self.writer.complete_records(&mut self.records, 0)
+                        self.add_key(db, &key, batch.part)?;
+                        match batch.part.is_none_or(|part| part.number.is_last) {
+                            true => self.writer.complete_records(&mut self.records, 0),
+                            false => self.writer.records(&mut self.records),
+                        }
                     }
                     Item::Function(source) if is_first => self.writer.function(&source),
                     Item::Aux(name, ranges) if *name == *SLOTS_FIELD.as_bytes() => {
@@ -287,31 +291,52 @@ impl<W: Write> Export<'_, W> {
         Ok(())
     }
 
-    fn add_key(&mut self, db: u64, key: &KeyRecord<'_>) -> anyhow::Result<()> {
-        self.records.select(db as usize);
-        if !kind::has_field_ttls(key.kind) {
-            self.records.push(key.meta, &key.name, |out| {
-                out.extend([key.kind].iter().chain(key.body))
-            });
-            return Ok(());
-        }
+    /// Adds a key, or the next part of one.
+    fn add_key(&mut self, db: u64, key: &KeyRecord<'_>, part: Option<Part>) -> anyhow::Result<()> {
         // Without `--for`, the export goes on, so that its refusal counts all such keys.
-        if let Some(reader) = self.args.reader
+        if kind::has_field_ttls(key.kind)
+            && let Some(reader) = self.args.reader
             && !self.version.has_field_ttls()
         {
             bail!(NeedsVersion(reader.version()));
         }
-        let hash = rdb::decode_body(
-            key.kind,
-            rdb::RdbReader::new(key.body),
-            &Thresholds::default(),
-            None,
-            &mut |_| {},
-        );
-        let hash = hash.map_err(|_| anyhow!("the hash {} is invalid", key.name.escape_ascii()))?;
-        self.records.push(key.meta, &key.name, |out| {
-            rdb::encode(hash.as_ref(), self.version.dialect(), out)
-        });
+
+        let value = encode_value(key, part, self.version.dialect())
+            .map_err(|_| anyhow!("the key {} is invalid", key.name.escape_ascii()))?;
+        if part.is_some_and(|part| part.number.index > 0) {
+            self.records.continue_value(&value);
+        } else {
+            self.records.select(db as usize);
+            self.records
+                .push(key.meta, &key.name, |out| out.extend(value));
+        }
         Ok(())
     }
+}
+
+/// The type byte and the body of a value, or the next bytes of these for a part. Only the TTLs of
+/// hash fields depend on the dialect.
+fn encode_value(
+    key: &KeyRecord<'_>,
+    part: Option<Part>,
+    dialect: Dialect,
+) -> Result<Vec<u8>, MalformedValue> {
+    let mut out = Vec::new();
+    if !kind::has_field_ttls(key.kind) {
+        match part {
+            Some(part) => part.rejoin(key, &mut out)?,
+            None => out = [&[key.kind], key.body].concat(),
+        }
+        return Ok(out);
+    }
+
+    let value = rdb::decode(&key.dump_body(), &Thresholds::default())?;
+    match (value.as_ref(), part) {
+        (ValueRef::Hash(hash), Some(part)) => {
+            let all_fields = (part.number.index == 0).then_some(part.all_elements);
+            rdb::encode_fields_with_ttls(hash, all_fields, dialect, &mut out);
+        }
+        (whole, _) => rdb::encode(whole, dialect, &mut out),
+    }
+    Ok(out)
 }

@@ -159,8 +159,7 @@ pub(super) fn copy_file(
     let file = open_rewindable(path).with_context(unreadable)?;
     let open = || {
         (&file).rewind().with_context(unreadable)?;
-        let reader = BatchReader::open(&file, ITEM_MAX_BYTES).with_context(unreadable)?;
-        anyhow::Ok(reader.in_parts())
+        BatchReader::open(&file, ITEM_MAX_BYTES).with_context(unreadable)
     };
 
     // No key of a damaged file may reach the target, so the whole file is read once before the

@@ -1,5 +1,5 @@
-//! Compares a large collection with its copy, page by page. The target may have no room for its
-//! DUMP.
+//! Compares a large collection with its copy, one part at a time. The target may have no room for
+//! its DUMP.
 
 use anyhow::bail;
 use redis_protocol::resp2::types::OwnedFrame;
@@ -12,11 +12,7 @@ use larder_store::value::list::ListRef;
 use larder_store::value::set::SetRef;
 use larder_store::value::stream::{Direction, IdText, Stream, StreamId};
 use larder_store::value::zset::SortedSetRef;
-
-/// Approximate bytes of one page.
-const PAGE_BYTES: usize = 256 * 1024;
-/// Bytes that an element adds to a page beside its own.
-const ELEMENT_BYTES: usize = 32;
+use larder_store::value::{ValueRef, ValueType};
 
 /// A key of the target.
 pub(super) struct CopiedKey<'a> {
@@ -42,125 +38,119 @@ impl CopiedKey<'_> {
         Ok(matches!(self.call("PTTL", &[])?, OwnedFrame::Integer(0..)))
     }
 
-    fn has_length(&mut self, command: &str, length: usize) -> anyhow::Result<bool> {
-        Ok(self.call(command, &[])? == OwnedFrame::Integer(length as i64))
-    }
-
-    pub(super) fn equals_list(&mut self, list: ListRef<'_>) -> anyhow::Result<bool> {
-        let mut start = 0;
-        for page in pages(list.iter(), |element| element.len()) {
-            let range = [start, start + page.len() - 1].map(|index| index.to_string().into());
-            start += page.len();
-
-            let expected = page.iter().map(|it| OwnedFrame::BulkString(it.to_vec()));
-            let reply = self.call("LRANGE", &range)?;
-            if reply != OwnedFrame::Array(expected.collect()) {
-                return Ok(false);
-            }
-        }
-        self.has_length("LLEN", list.len())
-    }
-
-    pub(super) fn equals_set(&mut self, set: SetRef<'_>) -> anyhow::Result<bool> {
-        for page in pages(set.iter().map(|member| member.to_vec()), Vec::len) {
-            let all_found = OwnedFrame::Array(vec![OwnedFrame::Integer(1); page.len()]);
-            if self.call("SMISMEMBER", &page)? != all_found {
-                return Ok(false);
-            }
-        }
-        self.has_length("SCARD", set.len())
-    }
-
-    pub(super) fn equals_sorted_set(&mut self, set: SortedSetRef<'_>) -> anyhow::Result<bool> {
-        let score_of = |reply: &OwnedFrame| match reply {
-            OwnedFrame::BulkString(text) => parse_f64(text),
-            _ => None,
+    /// Whether it has no further elements than these.
+    pub(super) fn has_at_most(
+        &mut self,
+        of_type: ValueType,
+        length: usize,
+    ) -> anyhow::Result<bool> {
+        let command = match of_type {
+            ValueType::String => "STRLEN",
+            ValueType::List => "LLEN",
+            ValueType::Hash => "HLEN",
+            ValueType::Set => "SCARD",
+            ValueType::SortedSet => "ZCARD",
+            ValueType::Stream => "XLEN",
         };
-
-        for page in pages(set.iter(), |(member, _)| member.len()) {
-            let members: Vec<_> = page.iter().map(|(member, _)| member.to_vec()).collect();
-            let OwnedFrame::Array(copies) = self.call("ZMSCORE", &members)? else {
-                return Ok(false);
-            };
-            let scores = page.iter().map(|(_, score)| Some(*score));
-            if !copies.iter().map(score_of).eq(scores) {
-                return Ok(false);
-            }
-        }
-        self.has_length("ZCARD", set.len())
+        let reply = self.call(command, &[])?;
+        Ok(matches!(reply, OwnedFrame::Integer(own) if own <= length as i64))
     }
 
-    /// Compares the entries, and not the consumer groups.
-    pub(super) fn equals_stream(&mut self, stream: &Stream) -> anyhow::Result<bool> {
-        let all = stream.entries();
-        let mut cursor = all.cursor(StreamId::MIN, StreamId::MAX, Direction::Forward);
-        let entries = std::iter::from_fn(|| {
-            let id = IdText::of(cursor.next_id()?).as_bytes().to_vec();
-            let pairs = std::iter::from_fn(|| cursor.pair());
-            let words = pairs.flat_map(|(field, value)| [field.to_vec(), value.to_vec()]);
-            Some((id, Vec::from_iter(words)))
-        });
-
-        for page in pages(entries, |(_, words)| words.iter().map(Vec::len).sum()) {
-            let range = [0, page.len() - 1].map(|at| page[at].0.clone());
-            let expected = page.into_iter().map(|(id, words)| {
-                let words = words.into_iter().map(OwnedFrame::BulkString).collect();
-                OwnedFrame::Array(vec![OwnedFrame::BulkString(id), OwnedFrame::Array(words)])
-            });
-            if self.call("XRANGE", &range)? != OwnedFrame::Array(expected.collect()) {
-                return Ok(false);
-            }
+    /// Whether it has the elements of a part. `start` elements precede it. The copy may lack the
+    /// fields that expire until `horizon_ms`, which moves on.
+    pub(super) fn has_part(
+        &mut self,
+        part: ValueRef<'_>,
+        start: usize,
+        horizon_ms: impl Fn() -> u64,
+    ) -> anyhow::Result<bool> {
+        match part {
+            // The last part of a stream has only its consumer groups, which are not compared.
+            _ if length_of(part) == 0 => Ok(true),
+            ValueRef::List(list) => self.has_range(list, start),
+            ValueRef::Hash(hash) => self.has_fields(hash, horizon_ms),
+            ValueRef::Set(set) => self.has_members(set),
+            ValueRef::SortedSet(set) => self.has_scores(set),
+            ValueRef::Stream(stream) => self.has_entries(stream),
+            ValueRef::Str(_) => Ok(false),
         }
-        self.has_length("XLEN", all.length() as usize)
     }
 
-    /// The copy may have or lack the fields that expire until `horizon_ms`, which moves on.
-    pub(super) fn equals_hash(
+    fn has_range(&mut self, list: ListRef<'_>, start: usize) -> anyhow::Result<bool> {
+        let range = [start, start + list.len() - 1].map(|index| index.to_string().into());
+        let expected = list.iter().map(|it| OwnedFrame::BulkString(it.to_vec()));
+        Ok(self.call("LRANGE", &range)? == OwnedFrame::Array(expected.collect()))
+    }
+
+    fn has_fields(
         &mut self,
         hash: HashRef<'_>,
         horizon_ms: impl Fn() -> u64,
     ) -> anyhow::Result<bool> {
-        let mut fields = Vec::new();
-        hash.for_each_unexpired(horizon_ms(), |name, value| fields.push((name, value)));
+        let mut names = Vec::new();
+        hash.for_each_field(|name, _, _| names.push(name.to_vec()));
+        let OwnedFrame::Array(copies) = self.call("HMGET", &names)? else {
+            return Ok(false);
+        };
 
-        for page in pages(fields.into_iter(), |(name, value)| name.len() + value.len()) {
-            let names: Vec<_> = page.iter().map(|(name, _)| name.to_vec()).collect();
+        let horizon_ms = horizon_ms();
+        Ok(names.iter().zip(copies).all(|(name, copy)| {
+            let value = hash.get(name, horizon_ms);
+            value.is_none_or(|value| copy == OwnedFrame::BulkString(value.to_vec()))
+        }))
+    }
 
-            let OwnedFrame::Array(copies) = self.call("HMGET", &names)? else {
-                return Ok(false);
-            };
-            for ((name, (_, value)), copy) in names.iter().zip(&page).zip(copies) {
-                if copy != OwnedFrame::BulkString(value.to_vec())
-                    && hash.get(name, horizon_ms()).is_some()
-                {
-                    return Ok(false);
-                }
-            }
+    fn has_members(&mut self, set: SetRef<'_>) -> anyhow::Result<bool> {
+        let members = Vec::from_iter(set.iter().map(|member| member.to_vec()));
+        let all_found = OwnedFrame::Array(vec![OwnedFrame::Integer(1); members.len()]);
+        Ok(self.call("SMISMEMBER", &members)? == all_found)
+    }
+
+    fn has_scores(&mut self, set: SortedSetRef<'_>) -> anyhow::Result<bool> {
+        let members = Vec::from_iter(set.iter().map(|(member, _)| member.to_vec()));
+        let OwnedFrame::Array(copies) = self.call("ZMSCORE", &members)? else {
+            return Ok(false);
+        };
+
+        let score_of = |reply: &OwnedFrame| match reply {
+            OwnedFrame::BulkString(text) => parse_f64(text),
+            _ => None,
+        };
+        let scores = set.iter().map(|(_, score)| Some(score));
+        Ok(copies.iter().map(score_of).eq(scores))
+    }
+
+    fn has_entries(&mut self, stream: &Stream) -> anyhow::Result<bool> {
+        let text_of = |id| IdText::of(id).as_bytes().to_vec();
+        let entries = stream.entries();
+
+        let mut expected = Vec::new();
+        let mut cursor = entries.cursor(StreamId::MIN, StreamId::MAX, Direction::Forward);
+        while let Some(id) = cursor.next_id() {
+            let words = std::iter::from_fn(|| cursor.pair()).flat_map(<[_; 2]>::from);
+            let words = words.map(|word| OwnedFrame::BulkString(word.to_vec()));
+            expected.push(OwnedFrame::Array(vec![
+                OwnedFrame::BulkString(text_of(id)),
+                OwnedFrame::Array(words.collect()),
+            ]));
         }
 
-        // At time 0 no field has expired.
-        let most = hash.len(0) as i64;
-        let least = hash.len(horizon_ms()) as i64;
-        Ok(
-            matches!(self.call("HLEN", &[])?, OwnedFrame::Integer(count) if (least..=most).contains(&count)),
-        )
+        let range = [
+            entries.meta().first_id,
+            entries.last_entry_id().unwrap_or_default(),
+        ];
+        Ok(self.call("XRANGE", &range.map(text_of))? == OwnedFrame::Array(expected))
     }
 }
 
-/// Groups items into pages, none of which is empty.
-fn pages<T>(
-    mut items: impl Iterator<Item = T>,
-    bytes_of: impl Fn(&T) -> usize,
-) -> impl Iterator<Item = Vec<T>> {
-    std::iter::from_fn(move || {
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        while bytes < PAGE_BYTES
-            && let Some(item) = items.next()
-        {
-            bytes += bytes_of(&item) + ELEMENT_BYTES;
-            page.push(item);
-        }
-        (!page.is_empty()).then_some(page)
-    })
+/// The number of elements, expired fields included.
+pub(super) fn length_of(value: ValueRef<'_>) -> usize {
+    match value {
+        ValueRef::Str(string) => string.len(),
+        ValueRef::List(list) => list.len(),
+        ValueRef::Hash(hash) => hash.len(0),
+        ValueRef::Set(set) => set.len(),
+        ValueRef::SortedSet(set) => set.len(),
+        ValueRef::Stream(stream) => stream.entries().length() as usize,
+    }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use super::pages::CopiedKey;
+use super::pages::{CopiedKey, length_of};
 use super::source::Source;
 use larder_base::clock::Clock;
 use larder_persistence::redis::replicaof::copier::Copier;
@@ -18,10 +18,11 @@ use larder_persistence::redis::replicaof::network::NetworkTarget;
 use larder_persistence::redis::replicaof::source::ReplicationLink;
 use larder_persistence::redis::replicaof::target::{ImportTarget, Request};
 use larder_rdb::item::Item;
-use larder_rdb::reader::is_large_collection;
+use larder_rdb::reader::{Batch, is_large_collection, parts_of_key};
 use larder_rdb::value_dump;
 use larder_redis_client::connection::{fields_of, text_of};
 use larder_resp::args::OwnedArgs;
+use larder_store::staging::PartNumber;
 use larder_store::value::digest::{StepwiseDigest, of_value};
 use larder_store::value::rdb;
 use larder_store::value::{Thresholds, ValueRef};
@@ -47,6 +48,8 @@ struct Comparison<'a> {
     clock: &'a Clock,
     deadline_ms: u64,
     equal_keys: u64,
+    /// The elements in the earlier parts of the present collection.
+    equal_elements: usize,
 }
 
 /// Compares keys for about `seconds`. It reads them from `snapshot`, or else by SCAN. The source
@@ -66,6 +69,7 @@ pub(super) fn compare(
         clock,
         deadline_ms: clock.wall_ms() + seconds * 1000,
         equal_keys: 0,
+        equal_elements: 0,
     };
 
     let (is_complete, total_keys) = match snapshot {
@@ -172,11 +176,19 @@ impl Comparison<'_> {
                     .map(|name| (*db, name.into()))
                     .collect();
                 let values = reader.fetch(&keys)?;
-                let originals = keys
+                let (large, small): (Vec<_>, Vec<_>) = keys
                     .into_iter()
                     .zip(values)
-                    .filter_map(|(key, value)| Some((key, value?)));
-                self.compare_keys(&originals.collect::<Vec<_>>())?;
+                    .filter_map(|(key, value)| Some((key, value?)))
+                    .partition(|(_, original)| is_large_collection(&original.value));
+                self.compare_keys(&small)?;
+                for ((db, key), original) in large {
+                    let mut parts =
+                        parts_of_key(db, &key, &original.value, original.expires_at_ms)?;
+                    while let Some(batch) = parts.next_batch()? {
+                        self.compare_batch(&batch)?;
+                    }
+                }
 
                 cursor = text_of(&next).context("invalid reply to SCAN")?;
                 if cursor == "0" {
@@ -190,29 +202,13 @@ impl Comparison<'_> {
     /// Returns whether the time has sufficed for all keys.
     fn compare_snapshot(&mut self, mut link: ReplicationLink<'_>) -> anyhow::Result<bool> {
         let mut is_complete = true;
-        let visited = link.read_snapshot(false, |batch| {
-            let mut originals = Vec::new();
-            for item in batch.items() {
-                if let (db, Item::Key(key)) = item?
-                    && self.copier.target_db(db).is_some()
-                {
-                    let value = FetchedValue {
-                        value: key.dump_body(),
-                        expires_at_ms: key.meta.expires_at_ms,
-                    };
-                    originals.push(((db, key.name.into()), value));
-                }
+        let visited = link.read_snapshot(|batch| {
+            if self.is_late() {
+                // Only an error ends the transfer.
+                is_complete = false;
+                bail!("the time is over");
             }
-
-            for originals in originals.chunks(KEYS_PER_STEP) {
-                if self.is_late() {
-                    // Only an error ends the transfer.
-                    is_complete = false;
-                    bail!("the time is over");
-                }
-                self.compare_keys(originals)?;
-            }
-            Ok(())
+            self.compare_batch(batch)
         })?;
 
         if is_complete {
@@ -222,17 +218,34 @@ impl Comparison<'_> {
         }
     }
 
-    fn compare_keys(&mut self, originals: &[(DbKey, FetchedValue)]) -> anyhow::Result<()> {
-        let (large, originals): (Vec<_>, Vec<_>) = originals
-            .iter()
-            .partition(|(_, original)| is_large_collection(&original.value));
-        for ((db, key), original) in large {
-            self.compare_in_pages(*db, key, original)?;
+    fn compare_batch(&mut self, batch: &Batch) -> anyhow::Result<()> {
+        let mut originals: Vec<(DbKey, FetchedValue)> = Vec::new();
+        for item in batch.items() {
+            if let (db, Item::Key(key)) = item?
+                && self.copier.target_db(db).is_some()
+            {
+                let value = FetchedValue {
+                    value: key.dump_body(),
+                    expires_at_ms: key.meta.expires_at_ms,
+                };
+                originals.push(((db, key.name.into()), value));
+            }
         }
 
+        match (batch.part, originals.first()) {
+            (Some(part), Some(((db, key), original))) => {
+                self.compare_part(*db, key, original, part.number)
+            }
+            _ => originals
+                .chunks(KEYS_PER_STEP)
+                .try_for_each(|originals| self.compare_keys(originals)),
+        }
+    }
+
+    fn compare_keys(&mut self, originals: &[(DbKey, FetchedValue)]) -> anyhow::Result<()> {
         let spread = self.copier.target().spread();
         let mut requests = Vec::new();
-        for ((db, key), _) in &originals {
+        for ((db, key), _) in originals {
             let db = self.copier.target_db(*db).unwrap_or(0);
             requests.extend(
                 VALUE_COMMANDS.map(|name| Request::for_key(spread, db, &[name.as_bytes(), key])),
@@ -269,39 +282,40 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    fn compare_in_pages(
+    fn compare_part(
         &mut self,
         db: u64,
         key: &[u8],
-        original: &FetchedValue,
+        part: &FetchedValue,
+        number: PartNumber,
     ) -> anyhow::Result<()> {
-        let Ok((value, _)) = value_dump::read_body(&original.value, &Thresholds::default()) else {
-            return Ok(());
-        };
+        let value =
+            rdb::decode(&part.value, &Thresholds::default()).map_err(|_| difference(key))?;
         let mut copy = CopiedKey {
             db: self.copier.target_db(db).unwrap_or(0),
             target: self.copier.target(),
             key,
         };
+        if number.index == 0 {
+            self.equal_elements = 0;
+        }
 
         let horizon_ms = || self.clock.wall_ms() + EXPIRING_MS;
-        let has_same_elements = match value.as_ref() {
-            ValueRef::List(list) => copy.equals_list(list)?,
-            ValueRef::Hash(hash) => copy.equals_hash(hash, horizon_ms)?,
-            ValueRef::Set(set) => copy.equals_set(set)?,
-            ValueRef::SortedSet(set) => copy.equals_sorted_set(set)?,
-            ValueRef::Stream(stream) => copy.equals_stream(stream)?,
-            ValueRef::Str(_) => false,
-        };
-        let is_equal = has_same_elements && copy.expires()? == original.expires_at_ms.is_some();
-        let has_expired = original
+        let mut is_equal = copy.has_part(value.as_ref(), self.equal_elements, horizon_ms)?;
+        self.equal_elements += length_of(value.as_ref());
+        if number.is_last {
+            is_equal = is_equal
+                && copy.has_at_most(value.value_type(), self.equal_elements)?
+                && copy.expires()? == part.expires_at_ms.is_some();
+        }
+
+        let has_expired = part
             .expires_at_ms
             .is_some_and(|at_ms| at_ms <= horizon_ms());
         if !is_equal && !has_expired {
             return Err(difference(key));
         }
-
-        self.equal_keys += 1;
+        self.equal_keys += u64::from(number.is_last);
         Ok(())
     }
 }

@@ -204,6 +204,11 @@ impl RecordBuffer {
         result
     }
 
+    /// Appends further bytes of the last key's value.
+    pub fn continue_value(&mut self, bytes: &[u8]) {
+        self.tail.extend_from_slice(bytes);
+    }
+
     /// Appends a key with a long string.
     pub(crate) fn push_shared(
         &mut self,

@@ -5,6 +5,7 @@
 //! compressor.
 //!
 //! - `scale`: measures keys
+//! - `parts`: takes a sample of a large collection in a file
 //! - `sampler`: reads some keys of running servers
 //! - `summary`: from the measured keys to all keys, and the table of prefixes
 //! - `settings`: reads the settings of the source, and adopts those that decide a value's size
@@ -12,6 +13,7 @@
 //!   database 1
 
 mod differences;
+mod parts;
 mod sampler;
 mod scale;
 mod settings;
@@ -37,6 +39,7 @@ use larder_rdb::reader::BatchReader;
 use larder_rdb::restart::expand_batch;
 use larder_redis_client::topology::Topology;
 use larder_store::compression::dictionary_exchange::Dictionaries;
+use parts::PartSample;
 use scale::{SampledKey, Scale};
 use summary::Sample;
 
@@ -145,8 +148,10 @@ fn read_file(path: &Path, config: &Config, report: Report<'_>) -> anyhow::Result
     let clock = Clock::system();
     let mut timer = ProgressTimer::new(clock.wall_ms());
     let mut scale = Scale::new(thresholds(config), clock.wall_ms());
+    let mut parts = PartSample::default();
 
     while let Some(batch) = reader.next_batch()? {
+        let part = batch.part;
         for item in expand_batch(batch, &mut dictionaries)?.items() {
             let (db, item) = item?;
             match item {
@@ -155,15 +160,17 @@ fn read_file(path: &Path, config: &Config, report: Report<'_>) -> anyhow::Result
                         value: key.dump_body(),
                         expires_at_ms: key.meta.expires_at_ms,
                     };
-                    scale.add(
-                        SampledKey {
-                            stratum: 0,
-                            db,
-                            name: key.name.into(),
-                            source_bytes: 0,
-                        },
-                        &value,
-                    );
+                    let key = SampledKey {
+                        stratum: 0,
+                        db,
+                        name: key.name.into(),
+                        source_bytes: 0,
+                    };
+                    match part.map(|part| parts.add(part, &value.value)) {
+                        None => scale.add(key, &value),
+                        Some(Some((sample, weight))) => scale.add_sample(key, sample, weight),
+                        Some(None) => {}
+                    }
                 }
                 Item::Unsupported(name) => scale.skip(&format!("type {name}")),
                 _ => {}

@@ -154,7 +154,12 @@ impl Scale {
             }
             Value::Hash(hash)
         };
-        self.store(key, value, KeyMeta::default(), weight);
+        self.add_sample(key, value, weight);
+    }
+
+    /// Measures a large collection by some of its elements, each of which stands for `weight`.
+    pub(super) fn add_sample(&mut self, key: SampledKey, sample: Value, weight: f64) {
+        self.store(key, sample, KeyMeta::default(), weight);
     }
 
     fn store(&mut self, key: SampledKey, value: Value, meta: KeyMeta<'_>, weight: f64) {

@@ -133,7 +133,8 @@ impl<T: ImportTarget> Copier<T> {
 
     /// Copies the keys and functions of a snapshot's batch. Returns the number of keys.
     pub fn copy_batch(&mut self, batch: &Batch) -> anyhow::Result<u64> {
-        if self.skips_parts && batch.part.is_some_and(|part| part.index > 0) {
+        let part = batch.part.map(|part| part.number);
+        if self.skips_parts && part.is_some_and(|part| part.index > 0) {
             return Ok(0);
         }
 
@@ -151,7 +152,7 @@ impl<T: ImportTarget> Copier<T> {
                 (_, Item::Key(key)) if key.kind == kind::COMPRESSED => {
                     self.skipped.add("compressed by another server", 1)
                 }
-                (db, Item::Key(key)) => requests.extend(self.restore_record(db, &key, batch.part)),
+                (db, Item::Key(key)) => requests.extend(self.restore_record(db, &key, part)),
                 (_, Item::Function(source)) => {
                     let commands = vec![OwnedArgs::from_slices(&[
                         &b"FUNCTION"[..],
@@ -172,7 +173,7 @@ impl<T: ImportTarget> Copier<T> {
         }
         let mut lacks_parts = false;
         for requests in requests.chunks(PIPELINE_MAX) {
-            lacks_parts |= !self.store(requests, batch.part.is_some())?;
+            lacks_parts |= !self.store(requests, part.is_some())?;
         }
         if lacks_parts && let Some((db, name)) = split_key {
             self.add_by_value(&name);
@@ -180,7 +181,7 @@ impl<T: ImportTarget> Copier<T> {
         }
 
         self.skips_parts = lacks_parts || self.skipped.total() > skipped_keys;
-        if lacks_parts || batch.part.is_some_and(|part| !part.is_last) {
+        if lacks_parts || part.is_some_and(|part| !part.is_last) {
             return Ok(0);
         }
         Ok(requests

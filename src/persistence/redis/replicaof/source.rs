@@ -156,18 +156,14 @@ impl<'a> ReplicationLink<'a> {
     }
 
     /// Passes the batches of the snapshot that comes next to `visit`. An error of `visit` is
-    /// returned as the inner one. See [`BatchReader::in_parts`] for `in_parts`.
+    /// returned as the inner one.
     pub fn read_snapshot(
         &mut self,
-        in_parts: bool,
         mut visit: impl FnMut(&Batch) -> anyhow::Result<()>,
     ) -> anyhow::Result<anyhow::Result<()>> {
         let length = self.snapshot_header()?;
         let unreadable = "cannot read the snapshot";
         let mut reader = BatchReader::open(&mut *self, ITEM_MAX_BYTES).context(unreadable)?;
-        if in_parts {
-            reader = reader.in_parts();
-        }
         while let Some(batch) = reader.next_batch().context(unreadable)? {
             if let Err(reason) = visit(&batch) {
                 return Ok(Err(reason));

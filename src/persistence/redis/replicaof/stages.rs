@@ -199,7 +199,7 @@ impl<T: ImportTarget> Follower<'_, T> {
         self.progress.keys.store(0, Ordering::Relaxed);
         let mut has_begun = false;
         let mut stream_db = 0;
-        let copied = link.read_snapshot(true, |batch| {
+        let copied = link.read_snapshot(|batch| {
             // The target keeps its keys until the source really sends others.
             if !std::mem::replace(&mut has_begun, true) {
                 self.copier

@@ -36,7 +36,7 @@ pub use read::{DECOMPRESSED_MAX_BYTES, MalformedValue, RdbReader, decode, decode
 pub(crate) use read::{KnownDictionaries, decode_stored};
 pub use stepwise::{StepStart, encode_step};
 pub use streams::stream_end;
-pub use write::{encode, put_length, put_string as put_text};
+pub use write::{encode, encode_fields_with_ttls, put_length, put_string as put_text};
 
 /// The readers that must understand the encoded value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -235,10 +235,16 @@ pub(super) enum FieldLayout {
 
 impl FieldLayout {
     pub(super) fn of(hash: HashRef<'_>, dialect: Dialect) -> Self {
-        match hash.next_expiry_ms() {
-            None => Self::WithoutTtl,
-            Some(_) if matches!(dialect, Dialect::Valkey | Dialect::ValkeyLzf) => Self::TtlLast,
-            Some(first_ms) => Self::TtlFirst { first_ms },
+        let first_ms = hash.next_expiry_ms();
+        first_ms.map_or(Self::WithoutTtl, |first_ms| {
+            Self::with_ttls(first_ms, dialect)
+        })
+    }
+
+    fn with_ttls(first_ms: u64, dialect: Dialect) -> Self {
+        match dialect {
+            Dialect::Valkey | Dialect::ValkeyLzf => Self::TtlLast,
+            _ => Self::TtlFirst { first_ms },
         }
     }
 
@@ -274,6 +280,25 @@ impl FieldLayout {
             out.extend_from_slice(&expires_at_ms.unwrap_or(u64::MAX).to_le_bytes());
         }
     }
+}
+
+/// Encodes some fields of a hash that has TTLs. The first of its parts begins with the type byte,
+/// and needs the number of `all_fields`.
+pub fn encode_fields_with_ttls(
+    part: HashRef<'_>,
+    all_fields: Option<u64>,
+    dialect: Dialect,
+    out: &mut Vec<u8>,
+) {
+    // The first expiration may be in a later part, and any earlier time serves for the offsets.
+    let layout = FieldLayout::with_ttls(1, dialect);
+    if let Some(all_fields) = all_fields {
+        layout.put_head(out);
+        put_length(out, all_fields);
+    }
+    part.for_each_field(|name, value, expires_at_ms| {
+        layout.put_field(dialect, out, name, value, expires_at_ms);
+    });
 }
 
 /// Encodes a length or another unsigned number.
