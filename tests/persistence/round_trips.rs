@@ -45,12 +45,13 @@ fn assert_survives_each_way(filling: Filling) {
             "{way}: {now} of {bytes}\n{state}"
         );
         client.check_all("SET more 1 => OK\nDEL more => 1");
+        now
     };
     let import = |way: &str, source: &[&str]| {
         let server = start(&[]);
         let imported = larder(server.address(), &[&["import"], source].concat());
         assert!(imported.status.success(), "{way}: {}", imported.all());
-        check(way, &server);
+        check(way, &server)
     };
 
     let address = original.address();
@@ -59,11 +60,11 @@ fn assert_survives_each_way(filling: Filling) {
     });
     assert!(exported.status.success(), "{}", exported.all());
     check("the export", &original);
-    import("the import of the export", &[&export]);
+    let imported_bytes = import("the import of the export", &[&export]);
 
-    let estimated = estimated_bytes(&estimate(&[&export])) / bytes as f64;
+    let estimated = estimated_bytes(&estimate(&[&export])) / imported_bytes as f64;
     println!("{filling:?}: an estimate of {estimated:.2} times the memory");
-    assert!((0.8..1.25).contains(&estimated), "{estimated}");
+    assert!((0.85..1.15).contains(&estimated), "{estimated}");
 
     let follower = start(&[]);
     while_editing(address, 0, &expected, || follow(&follower, address));

@@ -75,7 +75,7 @@ fn write_full_queue(client: &mut Client) {
     let template = Kind::Order.value(0).repeat(2);
     let jobs = 10 * limit_bytes() / template.len();
     for number in 0..jobs {
-        let job = format!("{}{template}", noise(number, 60));
+        let job = format!("{}{template}", noise(number, 20));
         client.send(&["RPUSH", "queue", &job]);
         if number % 50 == 49 || number + 1 == jobs {
             for _ in 0..=number % 50 {

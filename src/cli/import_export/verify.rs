@@ -4,7 +4,7 @@
 
 use std::sync::atomic::Ordering;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use redis_protocol::resp2::types::OwnedFrame;
 
 use super::pages::{CopiedKey, length_of};
@@ -186,7 +186,9 @@ impl Comparison<'_> {
                     let mut parts =
                         parts_of_key(db, &key, &original.value, original.expires_at_ms)?;
                     while let Some(batch) = parts.next_batch()? {
-                        self.compare_batch(&batch)?;
+                        if !self.compare_batch(&batch)? {
+                            return Ok(false);
+                        }
                     }
                 }
 
@@ -203,12 +205,10 @@ impl Comparison<'_> {
     fn compare_snapshot(&mut self, mut link: ReplicationLink<'_>) -> anyhow::Result<bool> {
         let mut is_complete = true;
         let visited = link.read_snapshot(|batch| {
-            if self.is_late() {
-                // Only an error ends the transfer.
-                is_complete = false;
-                bail!("the time is over");
-            }
-            self.compare_batch(batch)
+            is_complete = self.compare_batch(batch)?;
+            // Only an error ends the transfer.
+            ensure!(is_complete, "the time is over");
+            Ok(())
         })?;
 
         if is_complete {
@@ -218,7 +218,8 @@ impl Comparison<'_> {
         }
     }
 
-    fn compare_batch(&mut self, batch: &Batch) -> anyhow::Result<()> {
+    /// Returns whether the time has sufficed.
+    fn compare_batch(&mut self, batch: &Batch) -> anyhow::Result<bool> {
         let mut originals: Vec<(DbKey, FetchedValue)> = Vec::new();
         for item in batch.items() {
             if let (db, Item::Key(key)) = item?
@@ -232,14 +233,18 @@ impl Comparison<'_> {
             }
         }
 
-        match (batch.part, originals.first()) {
-            (Some(part), Some(((db, key), original))) => {
-                self.compare_part(*db, key, original, part.number)
+        for originals in originals.chunks(KEYS_PER_STEP) {
+            if self.is_late() {
+                return Ok(false);
             }
-            _ => originals
-                .chunks(KEYS_PER_STEP)
-                .try_for_each(|originals| self.compare_keys(originals)),
+            match (batch.part, &originals[0]) {
+                (Some(part), ((db, key), value)) => {
+                    self.compare_part(*db, key, value, part.number)?
+                }
+                (None, _) => self.compare_keys(originals)?,
+            }
         }
+        Ok(true)
     }
 
     fn compare_keys(&mut self, originals: &[(DbKey, FetchedValue)]) -> anyhow::Result<()> {
