@@ -110,7 +110,7 @@ impl Db {
     #[inline]
     pub(super) fn before_change(&mut self, hashed: KeyHash, handle: Option<Handle>) {
         if let Some(open) = self.observers.open_slot_mut() {
-            open.preserve(&self.table, hashed, handle);
+            open.preserve(&mut self.table, hashed, handle);
         }
     }
 
@@ -187,7 +187,7 @@ impl Db {
     #[inline(never)]
     pub(super) fn notify_removal(&mut self, hashed: KeyHash, handle: Handle, cause: Cause) {
         if let Some(open) = self.observers.open_slot_mut() {
-            open.preserve_removed(&self.table, hashed, handle);
+            open.preserve_removed(&mut self.table, hashed, handle);
         }
         let before = KeyState::of(self.table.expires_at_ms(handle));
         // Clients have seen the end of a stale entry at its TTL.

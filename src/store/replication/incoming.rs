@@ -712,7 +712,11 @@ impl IncomingSlots {
         // A copy that does not match its changes is removed, until the source has sent the whole
         // key.
         let is_lost = value.is_none();
-        let incoming = value.and_then(|value| non_empty_collection(meta, value));
+        // It counts as edited, although the source may have swept it since. Otherwise each edit
+        // would start the conversion of its elements anew.
+        let raw = matches!(value, Some(Value::List(_) | Value::Hash(_)));
+        let incoming =
+            value.and_then(|value| non_empty_collection(EntryMeta { raw, ..meta }, value));
 
         HiddenKey::new(shard.db(ONLY_DB), key)?.put(incoming, now_ms)?;
         if is_lost {

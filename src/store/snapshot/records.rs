@@ -11,6 +11,7 @@ use crate::entry::{AccessStats, FREQUENCY_MAX, Queue};
 use crate::snapshot::field_ttls::FieldTtlKeys;
 use crate::string_attributes::{Attributes, Freshness};
 use crate::value::Value;
+use crate::value::list::quicklist::QuickList;
 use crate::value::rdb::{self, Dialect, StepStart, kind, opcode};
 
 /// The LFU counter of a new key in Redis. It stands for a key in the small queue without accesses,
@@ -91,7 +92,7 @@ enum Chunk {
     Encoded(Bytes),
     /// A long string, which is encoded after the release of its lock.
     String(Bytes, Dialect),
-    /// A collection that is shorter than its encoding, and the start of what is missing of that.
+    /// The old state of a large collection, and the start of what is missing of that.
     Collection(Value, Dialect, StepStart),
 }
 
@@ -221,11 +222,15 @@ impl RecordBuffer {
         self.push_chunk(Chunk::String(string, dialect));
     }
 
-    /// Completes the record of a large collection that is about to change. Its plain form may be
-    /// ten times its memory, so a compressed one is copied, and encoded after the release of its
-    /// lock.
-    pub(crate) fn push_rest(&mut self, value: &Value, dialect: Dialect, from: StepStart) {
-        if value.heap_bytes() < value.plain_bytes() && !matches!(dialect, Dialect::Stored(_)) {
+    /// Completes the record of a large collection that is about to change. A list shares its
+    /// chunks, and a compressed hash is copied, because its plain form may be ten times as long.
+    /// Both are encoded after the release of the lock.
+    pub(crate) fn push_rest(&mut self, value: &mut Value, dialect: Dialect, from: StepStart) {
+        let is_cheap_to_keep = match value {
+            Value::List(list) => list.chunks_mut().map(QuickList::share_chunks).is_some(),
+            _ => value.heap_bytes() < value.plain_bytes(),
+        };
+        if is_cheap_to_keep {
             return self.push_chunk(Chunk::Collection(value.clone(), dialect, from));
         }
 

@@ -10,9 +10,10 @@ use crate::entry_table::{EntryTable, ValueBuffer};
 use crate::index::KeyHash;
 use crate::key::Key;
 use crate::memory::arena::Handle;
+use crate::memory::object::Object;
 use crate::snapshot::open_slot::{OpenSlot, PRESERVED_WAIT_BYTES};
 use crate::snapshot::records::{KeyMeta, RecordBuffer};
-use crate::value::rdb::{self, StepStart, kind};
+use crate::value::rdb::{self, Dialect, StepStart, kind};
 
 const STEP_BYTES: usize = 128 * 1024;
 const LZF_STEP_BYTES: usize = 16 * 1024;
@@ -35,7 +36,12 @@ impl OpenSlot {
     /// Saves the old state of a key that is about to change, if the snapshot still needs it. A new
     /// key has no `handle`.
     #[cold]
-    pub(crate) fn preserve(&mut self, table: &EntryTable, hashed: KeyHash, handle: Option<Handle>) {
+    pub(crate) fn preserve(
+        &mut self,
+        table: &mut EntryTable,
+        hashed: KeyHash,
+        handle: Option<Handle>,
+    ) {
         if self.slot != hashed.slot || self.is_broken {
             return;
         }
@@ -46,10 +52,7 @@ impl OpenSlot {
         {
             // The beginning of its record is written already, so the rest must come before all
             // preserved keys.
-            match table.object_value(handle) {
-                Some(value) => self.rest.push_rest(value, self.dialect, from),
-                None => self.is_broken = true,
-            }
+            self.is_broken = !push_rest(table, handle, self.dialect, from, &mut self.rest);
         } else if self.needs(hashed.hash) {
             // The bound is checked before the value is added, so one value of any size can be
             // saved.
@@ -61,8 +64,9 @@ impl OpenSlot {
             let mut preserved = std::mem::take(&mut self.preserved);
             let next = begin_record(self, table, handle, &mut preserved);
             self.preserved = preserved;
-            if let Some((from, value)) = next.zip(table.object_value(handle)) {
-                self.preserved.push_rest(value, self.dialect, from);
+            if let Some(from) = next {
+                self.is_broken |=
+                    !push_rest(table, handle, self.dialect, from, &mut self.preserved);
             }
         }
     }
@@ -79,7 +83,12 @@ impl OpenSlot {
 
     /// As [`Self::preserve`], for the removal of a key.
     #[cold]
-    pub(crate) fn preserve_removed(&mut self, table: &EntryTable, hashed: KeyHash, handle: Handle) {
+    pub(crate) fn preserve_removed(
+        &mut self,
+        table: &mut EntryTable,
+        hashed: KeyHash,
+        handle: Handle,
+    ) {
         self.preserve(table, hashed, Some(handle));
         // The walk cannot meet the key any more. If a write creates it again, it is listed again.
         if self.slot == hashed.slot {
@@ -216,6 +225,19 @@ impl OpenSlot {
             entries += handles.len().max(1);
         }
     }
+}
+
+/// Completes the record of an entry. Returns false if that has no large collection.
+fn push_rest(
+    table: &mut EntryTable,
+    handle: Handle,
+    dialect: Dialect,
+    from: StepStart,
+    out: &mut RecordBuffer,
+) -> bool {
+    let number = table.object_number(handle);
+    let push = |object: &mut Object| out.push_rest(&mut object.value, dialect, from);
+    number.is_some_and(|number| table.objects.edit(number, push).is_some())
 }
 
 /// Appends the record of an entry, unless it has expired. Returns the start of the next step if the

@@ -7,6 +7,7 @@
 
 use std::borrow::Cow;
 
+use super::chunk_pack::ChunkPack;
 use crate::value::compressed::{CompressedElements, Converter, FIRST_MARK, NewForm};
 use crate::value::list::{ChunkLimit, ListEnd, remove_from};
 use crate::value::listpack::{Element, Needle, Pack, PackBuf, PackOffset, string_element_bytes};
@@ -20,7 +21,7 @@ const CONVERTED_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Debug)]
 pub(super) struct ListChunk {
-    pub(super) pack: PackBuf,
+    pub(super) pack: ChunkPack,
     pub(super) count: u32,
     /// The bytes by which the plain listpack would be longer; `None` before the first conversion.
     /// The limits apply to the plain one, so that compression changes no encoding.
@@ -133,7 +134,7 @@ impl ListChunk {
     pub(super) fn of(pack: PackBuf) -> Self {
         let count = pack.as_pack().len() as u32;
         Self {
-            pack,
+            pack: ChunkPack::Own(pack),
             count,
             saved_bytes: None,
         }
@@ -331,7 +332,7 @@ impl ListChunk {
     /// Makes this a converted chunk, in which the elements with these indexes have new forms.
     fn rebuild(&mut self, forms: Vec<(usize, NewForm)>, compressed: &mut CompressedElements) {
         let mut new = Self {
-            pack: PackBuf::with_capacity(self.pack.bytes_len()),
+            pack: ChunkPack::Own(PackBuf::with_capacity(self.pack.bytes_len())),
             count: self.count,
             saved_bytes: Some(0),
         };
@@ -350,7 +351,7 @@ impl ListChunk {
         }
 
         // An allocator may keep the old size class when it shrinks a buffer, so this is a copy.
-        new.pack = PackBuf::from_pack(new.pack.as_pack());
+        *new.pack = PackBuf::from_pack(new.pack.as_pack());
         *self = new;
     }
 

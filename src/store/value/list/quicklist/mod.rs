@@ -8,6 +8,7 @@
 //! number of elements in its pack; with `is_listpack`, there is one chunk and no tracker.
 
 mod chunk;
+mod chunk_pack;
 mod convert;
 mod edit;
 mod splice;
@@ -68,6 +69,13 @@ impl QuickList {
         self.put_chunk(self.chunks.len(), chunk);
     }
 
+    /// Lets clones share the present chunks. Each is copied when it changes.
+    pub(crate) fn share_chunks(&mut self) {
+        for chunk in &mut self.chunks {
+            chunk.pack.share();
+        }
+    }
+
     pub(super) fn chunk_count(&self) -> usize {
         self.chunks.len()
     }
@@ -101,7 +109,7 @@ impl QuickList {
             self.trackers = Trackers::default();
             return None;
         }
-        self.take_chunk(0).map(|chunk| chunk.pack)
+        self.take_chunk(0).map(|chunk| chunk.pack.into_own())
     }
 
     /// Prefetches one more level on the path to both ends. Call it with `step` 0, 1, … until it
