@@ -16,9 +16,10 @@ use larder_base::rng::Rng;
 const MERGE_MAX: usize = BUCKET_MAX / 2;
 /// Buckets per allocation.
 const PAGE_BUCKETS: usize = 512;
-/// A split must leave at least this many elements per directory entry. Otherwise the element goes
-/// to `overflow`, so that colliding hashes cannot inflate the directory.
-const ELEMENTS_PER_NUMBER: usize = 32;
+/// Most entries of the directory for each element. Beyond that an element goes to `overflow`, so
+/// that colliding hashes cannot inflate the directory. The bound is generous, because the elements
+/// that a scan of a larger table returns are neighbours, and need its depth from the start.
+const NUMBERS_PER_ELEMENT: usize = 16;
 /// Random positions to try before choosing an element of the next bucket that has any.
 const RANDOM_TRIES: usize = 128;
 
@@ -173,20 +174,33 @@ impl<T> TableDirectory<T> {
     /// Adds an element, which must not exist yet. Splits buckets until it fits, or puts it into
     /// `overflow`.
     pub(super) fn insert(&mut self, hash: u64, item: T, hasher: impl Fn(&T) -> u64) {
+        let depth = self.depth;
         self.len += 1;
+        self.place(hash, item, &hasher);
+
+        if self.depth > depth {
+            for item in std::mem::take(&mut self.overflow) {
+                self.place(hasher(&item), item, &hasher);
+            }
+            self.recount_overhead();
+        }
+    }
+
+    #[inline]
+    fn place(&mut self, hash: u64, item: T, hasher: &impl Fn(&T) -> u64) {
         loop {
             let number = self.number(hash);
             if let Some(bucket) = self.bucket_mut(number)
                 && bucket.items.len() < BUCKET_MAX
             {
-                self.bucket_bytes += bucket.push(hash, item, &hasher);
+                self.bucket_bytes += bucket.push(hash, item, hasher);
                 return;
             }
-            if !self.may_split(number) {
+            if !self.may_split(hash, hasher) {
                 self.overflow.push(item);
                 return self.recount_overhead();
             }
-            self.split(number, &hasher);
+            self.split(number, hasher);
             self.recount_overhead();
         }
     }
@@ -268,9 +282,12 @@ impl<T> TableDirectory<T> {
             .get_mut(number % PAGE_BUCKETS)
     }
 
-    fn may_split(&self, number: usize) -> bool {
-        self.bucket(number)
-            .is_some_and(|bucket| self.len >> bucket.depth >= ELEMENTS_PER_NUMBER)
+    /// Whether splits within the bound of the directory make room for this hash in its bucket.
+    fn may_split(&self, hash: u64, hasher: &impl Fn(&T) -> u64) -> bool {
+        let depth_max = (self.len * NUMBERS_PER_ELEMENT).ilog2();
+        let is_separable = |item: &T| (hasher(item) ^ hash).leading_zeros() < depth_max;
+        self.bucket_of(hash)
+            .is_some_and(|bucket| bucket.items.iter().any(is_separable))
     }
 
     /// Adds a bucket and returns its number.

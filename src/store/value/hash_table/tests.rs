@@ -195,3 +195,24 @@ fn the_overhead_per_element_is_small() {
         }
     }
 }
+
+/// As when a server imports its own export, or a client copies a set by SSCAN.
+#[test]
+fn elements_in_the_order_of_a_scan_are_found_without_a_search() {
+    // The first elements of tables of 30,000, of 30 million, and of more than any memory holds.
+    for shift in [0, 10, 20] {
+        let mut rng = Rng::seeded(1);
+        let mut hashes = Vec::from_iter((0..30_000).map(|_| rng.next_u64() >> shift));
+        hashes.sort_unstable();
+
+        let mut table = ElementTable::default();
+        for &hash in &hashes {
+            table.insert(hash, hash, |item| *item);
+        }
+        table.validate(|item| *item);
+        assert!(table.heap_bytes() < 160 * hashes.len());
+
+        let overflow = table.directory.as_ref().expect("a directory").overflow();
+        assert_eq!(overflow.is_empty(), shift < 20, "{}", overflow.len());
+    }
+}
