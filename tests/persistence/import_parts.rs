@@ -105,9 +105,9 @@ fn an_export_joins_the_parts_of_each_type_for_its_reader() {
     }
 }
 
-/// An address that leads to `target`. Whenever a connection has sent [`HALFWAY_BYTES`] more, another
-/// sender begins to send the queue, `times` in all. The target then drops the earlier parts, as a
-/// node does that loses their slot.
+/// An address that leads to `target`. Whenever a connection has sent [`HALFWAY_BYTES`] more,
+/// another sender begins to send the queue, `times` in all. The target then drops the earlier
+/// parts, as a node does that loses their slot.
 fn disturbing_relay(target: SocketAddr, times: usize) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
