@@ -108,7 +108,7 @@ impl Staging {
         key.keyspace.train_if_needed(grown_bytes);
         let reclaimer = key.keyspace.reclaimer(key.shard());
         reclaimer
-            .before_write(grown_bytes)
+            .before_restore(grown_bytes)
             .map_err(|_| PartError::OutOfMemory)?;
 
         // Another transfer for this key ends here. Its value is freed outside the lock.

@@ -134,6 +134,28 @@ fn a_full_queue_survives_each_way() {
 }
 
 #[test]
+fn a_server_that_refuses_further_jobs_imports_its_own_export() {
+    let (_dir, dir) = directory();
+    let file = format!("{dir}/export.rdb");
+    let server = Server::start(&["--maxmemory", "8mb", "--maxmemory-policy", "noeviction"]);
+    let mut client = server.connect();
+    Kind::Session.write(&mut client, 0..100);
+    Shape::OneList.fill(&mut client, Kind::Order);
+    let expected = digests(&mut client);
+
+    assert!(
+        larder(server.address(), &["export", &file])
+            .status
+            .success()
+    );
+    client.check("FLUSHALL", "OK");
+    let imported = larder(server.address(), &["import", &file]);
+
+    assert!(imported.status.success(), "{}", imported.all());
+    assert_eq!(digests(&mut client), expected);
+}
+
+#[test]
 fn a_second_kind_of_jobs_gets_a_training_before_it_is_refused() {
     for policy in ["noeviction", "allkeys-lru"] {
         let server = Server::start(&["--maxmemory", "16mb", "--maxmemory-policy", policy]);

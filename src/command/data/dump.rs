@@ -88,6 +88,7 @@ const fn restore_spec(name: &'static str, flags: Flags, since: &'static str) -> 
         .arity(-4)
         .flags(flags)
         .expansion(|args| expansion::of_value(&args[3]))
+        .may_overdraw()
         .keys(RESTORED_KEY)
         .categories(category::DANGEROUS)
         .group(CommandGroup::Generic)

@@ -88,7 +88,7 @@ impl Keyspace {
 
     /// Bytes by which a shard's database outgrows the node with `added` more; 0 for a hash shard.
     #[inline(never)]
-    fn outgrown_bytes(&self, shard: usize, added: i64) -> i64 {
+    pub(super) fn outgrown_bytes(&self, shard: usize, added: i64) -> i64 {
         let database_shards = self.shard_map().hash_shards()..self.shards();
         if !database_shards.contains(&shard) {
             return 0;

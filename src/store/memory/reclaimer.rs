@@ -82,6 +82,21 @@ impl<'a> Reclaimer<'a> {
         }
     }
 
+    /// As [`Self::before_write`], but without a victim it uses the overdraft. A full server holds
+    /// a little more than its limit, and its keys may take a little more when they return.
+    ///
+    /// # Errors
+    /// No entry may be evicted, and the overdraft is used up.
+    pub fn before_restore(self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
+        self.before_write(wanted_bytes).or_else(|full| {
+            let budget = self.keyspace.ledger.budget();
+            let wanted = signed(wanted_bytes);
+            let outgrown = self.keyspace.outgrown_bytes(self.shard, wanted);
+            let fits = (budget.excess() + wanted).max(outgrown) <= budget.overdraft();
+            fits.then_some(()).ok_or(full)
+        })
+    }
+
     /// Frees what a request has added without asking first. If no key may be evicted, the next
     /// write gets the error.
     pub fn after_write(self, added_bytes: usize) {

@@ -43,6 +43,8 @@ pub(crate) struct OpenSlot {
     /// Old states of keys that were written before the walk reached them.
     pub(super) preserved: RecordBuffer,
     pub(super) preserved_max_bytes: usize,
+    /// The large collections among these and in `rest`. The lists share their chunks with them.
+    pub(super) kept_keys: Vec<Box<[u8]>>,
     /// The database was swapped or lost, or the memory is used up. The snapshot fails.
     pub(crate) is_broken: bool,
 }

@@ -13,6 +13,8 @@ use crate::memory::arena::Handle;
 use crate::memory::object::Object;
 use crate::snapshot::open_slot::{OpenSlot, PRESERVED_WAIT_BYTES};
 use crate::snapshot::records::{KeyMeta, RecordBuffer};
+use crate::value::Value;
+use crate::value::list::List;
 use crate::value::rdb::{self, Dialect, StepStart, kind};
 
 const STEP_BYTES: usize = 128 * 1024;
@@ -46,13 +48,14 @@ impl OpenSlot {
             return;
         }
         if let Some(handle) = handle
-            && let Some((_, from)) = self
+            && let Some((name, from)) = self
                 .current
                 .take_if(|(name, _)| **name == *table.key(handle))
         {
             // The beginning of its record is written already, so the rest must come before all
             // preserved keys.
             self.is_broken = !push_rest(table, handle, self.dialect, from, &mut self.rest);
+            self.kept_keys.push(name);
         } else if self.needs(hashed.hash) {
             // The bound is checked before the value is added, so one value of any size can be
             // saved.
@@ -67,6 +70,7 @@ impl OpenSlot {
             if let Some(from) = next {
                 self.is_broken |=
                     !push_rest(table, handle, self.dialect, from, &mut self.preserved);
+                self.kept_keys.push(table.key(handle).into());
             }
         }
     }
@@ -118,8 +122,15 @@ impl OpenSlot {
     }
 
     /// Appends the next records of a slot.
-    pub(super) fn step(&mut self, table: &EntryTable, out: &mut RecordBuffer) -> SlotProgress {
+    pub(super) fn step(&mut self, table: &mut EntryTable, out: &mut RecordBuffer) -> SlotProgress {
         debug_assert!(!self.is_broken);
+        // The caller has written the old states that the last step gave it.
+        if self.rest.bytes() + self.preserved.bytes() == 0 {
+            for name in self.kept_keys.drain(..) {
+                reclaim_chunks(table, &name);
+            }
+        }
+
         out.append(std::mem::take(&mut self.rest));
         if self.current.is_some() {
             // The bytes of a record are contiguous in the file, so the preserved keys wait for its
@@ -134,7 +145,8 @@ impl OpenSlot {
 
         if self.is_in_record() {
             SlotProgress::InRecord
-        } else if self.next_hash.is_none() && self.preserved.keys == 0 {
+        } else if self.next_hash.is_none() && self.preserved.keys == 0 && self.kept_keys.is_empty()
+        {
             SlotProgress::Done
         } else {
             SlotProgress::BetweenRecords
@@ -238,6 +250,18 @@ fn push_rest(
     let number = table.object_number(handle);
     let push = |object: &mut Object| out.push_rest(&mut object.value, dialect, from);
     number.is_some_and(|number| table.objects.edit(number, push).is_some())
+}
+
+/// Lets a list own the chunks again that it has shared with the snapshot.
+fn reclaim_chunks(table: &mut EntryTable, name: &[u8]) {
+    let handle = table.peek(&table.shard_map.key(name));
+    if let Some(number) = handle.and_then(|handle| table.object_number(handle)) {
+        table.objects.edit(number, |object| {
+            if let Value::List(List::Chunks(chunks)) = &mut object.value {
+                chunks.reclaim_chunks();
+            }
+        });
+    }
 }
 
 /// Appends the record of an entry, unless it has expired. Returns the start of the next step if the

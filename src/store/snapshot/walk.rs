@@ -150,7 +150,7 @@ impl<'a> SnapshotWalk<'a> {
             open.dictionaries = self.dictionaries.clone();
             if number == used[0] {
                 out.select(number);
-                progress = open.step(&db.table, out);
+                progress = open.step(&mut db.table, out);
             }
             // All databases are opened under this one hold of the lock, so the slot has the same
             // moment in each.
@@ -175,7 +175,7 @@ impl<'a> SnapshotWalk<'a> {
             .open_slot_mut()
             .filter(|open| !open.is_broken)
             .ok_or(WalkInterrupted)?;
-        let progress = open.step(&db.table, out);
+        let progress = open.step(&mut db.table, out);
         if open.is_broken {
             return Err(WalkInterrupted);
         }

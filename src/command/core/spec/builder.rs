@@ -70,6 +70,7 @@ impl SpecBuilder {
                 hidden_keys: None,
                 written_prefix: None,
                 for_subscribers: false,
+                may_overdraw: false,
                 sentinel: SentinelRule::Unknown,
                 audit: AuditRule::Never,
                 runs_while_joining: false,
@@ -281,6 +282,12 @@ impl SpecBuilder {
     /// Allows RESP2 clients to send the command while they are subscribed.
     pub(crate) const fn for_subscribers(mut self) -> Self {
         self.spec.for_subscribers = true;
+        self
+    }
+
+    /// See [`Spec::may_overdraw`].
+    pub(crate) const fn may_overdraw(mut self) -> Self {
+        self.spec.may_overdraw = true;
         self
     }
 

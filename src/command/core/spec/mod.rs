@@ -218,6 +218,8 @@ pub struct Spec {
     pub channels: Option<handling::ChannelArgs>,
     /// RESP2 clients may send the command while they are subscribed.
     pub for_subscribers: bool,
+    /// As a load, the command may take the data beyond `maxmemory` if no key may be evicted.
+    pub may_overdraw: bool,
     pub sentinel: handling::SentinelRule,
     pub audit: handling::AuditRule,
     /// Operators need the command at a cluster node that cannot confirm their permissions, for lack

@@ -239,7 +239,12 @@ fn evict(
     // The clock is read only if the latency monitor is on.
     let threshold_ms = worker.state.config().latency_monitor_threshold;
     let began_ns = (threshold_ms != 0).then(|| worker.state.clock.mono_ns());
-    let outcome = keyspace.reclaimer(shard).before_write(wanted_bytes);
+    let reclaimer = keyspace.reclaimer(shard);
+    let outcome = if command.spec.may_overdraw {
+        reclaimer.before_restore(wanted_bytes)
+    } else {
+        reclaimer.before_write(wanted_bytes)
+    };
     if let Some(began_ns) = began_ns {
         let took_ns = worker.state.clock.mono_ns().saturating_sub(began_ns);
         worker.hub.stats.latency.record(

@@ -21,10 +21,18 @@ impl ChunkPack {
         }
     }
 
+    /// Frees the memory that the sharing takes, if no clone is left.
+    pub(super) fn reclaim(&mut self) {
+        if matches!(self, Self::Shared(pack) if Arc::strong_count(pack) == 1) {
+            self.stop_sharing();
+        }
+    }
+
     /// Moves the bytes to new memory, unless a clone needs the old.
     pub(super) fn relocate(&mut self, relocator: &mut Relocator<'_>) {
-        if !matches!(self, Self::Shared(pack) if Arc::strong_count(pack) > 1) {
-            PackBuf::relocate(self, relocator);
+        self.reclaim();
+        if let Self::Own(pack) = self {
+            pack.relocate(relocator);
         }
     }
 

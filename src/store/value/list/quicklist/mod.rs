@@ -76,6 +76,13 @@ impl QuickList {
         }
     }
 
+    /// Ends that sharing after the clones have gone. It takes memory that is not counted.
+    pub(crate) fn reclaim_chunks(&mut self) {
+        for chunk in &mut self.chunks {
+            chunk.pack.reclaim();
+        }
+    }
+
     pub(super) fn chunk_count(&self) -> usize {
         self.chunks.len()
     }
