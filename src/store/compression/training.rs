@@ -30,6 +30,8 @@ const BYTES_PER_HASH: usize = 16;
 const HASH_BITS_MIN: u32 = 15;
 /// fastCover tries one length of pieces more than this, from 50 to 2,000 bytes.
 const LENGTH_STEPS: u32 = 4;
+/// The entropy of a byte above which a value counts as random. Text and base64 have at most 6 bits.
+const RANDOM_BITS_MIN: f64 = 6.8;
 /// The place of a dictionary's ID. Without one, Zstandard frames have none either.
 const ID: Range<usize> = 4..8;
 
@@ -75,11 +77,42 @@ impl Values {
 ///
 /// # Errors
 /// Zstandard's reason.
-pub(super) fn train(values: &Values) -> Result<Vec<u8>, &'static str> {
+pub(super) fn train(all: &Values) -> Result<Vec<u8>, &'static str> {
+    // The code of single bytes is trained on those that match nothing. A few images or encrypted
+    // values have most of these, and would make it useless for all others.
+    let mut ordered = Values::default();
+    if all.iter().any(is_random) {
+        for value in all.iter().filter(|value| !is_random(value)) {
+            ordered.push(value);
+        }
+    }
+    let values = if ordered.len() >= VALUES_MIN {
+        &ordered
+    } else {
+        all
+    };
+
     let (mut dictionary, header_bytes) = run_fast_cover(values)?;
     dictionary[ID].fill(0);
     keep_shared_stretches(&mut dictionary[header_bytes..], values);
     Ok(dictionary)
+}
+
+/// Whether the bytes of a value are so evenly spread that their code cannot shorten it.
+fn is_random(value: &[u8]) -> bool {
+    let mut counts = [0_u32; 256];
+    for byte in value {
+        counts[usize::from(*byte)] += 1;
+    }
+
+    let shares = counts.map(|count| f64::from(count) / value.len() as f64);
+    let bits = |share: &f64| -share * share.log2();
+    shares
+        .iter()
+        .filter(|share| **share > 0.0)
+        .map(bits)
+        .sum::<f64>()
+        > RANDOM_BITS_MIN
 }
 
 /// Returns a dictionary, and the length of the tables before its content.
