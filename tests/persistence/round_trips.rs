@@ -4,12 +4,12 @@ use std::fs;
 
 use super::estimate::{estimate, estimated_bytes};
 use support::data::{larder, start_loaded, wait_for_info};
-use support::documents::{Kind, Shape, count};
+use support::documents::{Kind, Shape, TOO_MANY, count, noise};
 use support::files::directory;
 use support::frame::Frame;
 use support::huge_keys::{
-    Filling, compressed_bytes, digests, limit, limit_bytes, promised_peak_bytes, settled_bytes,
-    while_editing,
+    Filling, compressed_bytes, digests, limit, limit_bytes, promised_peak_bytes, push_uniform_jobs,
+    settled_bytes, while_editing,
 };
 use support::limits::peak_bytes;
 use support::server::Server;
@@ -140,7 +140,7 @@ fn a_server_that_refuses_further_jobs_imports_its_own_export() {
     let server = Server::start(&["--maxmemory", "8mb", "--maxmemory-policy", "noeviction"]);
     let mut client = server.connect();
     Kind::Session.write(&mut client, 0..100);
-    Shape::OneList.fill(&mut client, Kind::Order);
+    assert!(!push_uniform_jobs(&mut client, TOO_MANY));
     let expected = digests(&mut client);
 
     assert!(
@@ -153,6 +153,38 @@ fn a_server_that_refuses_further_jobs_imports_its_own_export() {
 
     assert!(imported.status.success(), "{}", imported.all());
     assert_eq!(digests(&mut client), expected);
+}
+
+#[test]
+fn random_values_in_the_target_do_not_spoil_the_dictionary_of_an_import() {
+    let (_dir, dir) = directory();
+    let file = format!("{dir}/export.rdb");
+    let source = Server::start(&[]);
+    Shape::OneList.write(&mut source.connect(), Kind::Order, 0..30_000);
+    assert!(
+        larder(source.address(), &["export", &file])
+            .status
+            .success()
+    );
+
+    let [alone, beside] = [0, 300].map(|random_values| {
+        let target = Server::start(&["--maxmemory", "16mb"]);
+        let mut client = target.connect();
+        for number in 0..random_values {
+            let key = format!("image:{number}");
+            assert_eq!(
+                client.cmd(&["SET", &key, &noise(number, 2_000)]).text(),
+                "OK"
+            );
+        }
+        assert!(
+            larder(target.address(), &["import", &file])
+                .status
+                .success()
+        );
+        client.line("MEMORY USAGE order:0").integer()
+    });
+    assert!(beside < alone + alone / 10, "{beside} of {alone} bytes");
 }
 
 #[test]

@@ -48,7 +48,13 @@ impl Filling {
         let collections: &[_] = match self {
             Self::Queue => &[(Shape::OneList, Kind::Order, documents)],
             Self::Hash => &[(Shape::OneHash, Kind::Page, documents)],
-            Self::FullQueue => return write_full_queue(client),
+            Self::FullQueue => {
+                assert!(push_uniform_jobs(
+                    client,
+                    10 * limit_bytes() / uniform_job(0).len()
+                ));
+                &[]
+            }
             Self::Unlike => {
                 let members = 0..documents / 12;
                 for command in ["SADD set", "ZADD sorted 1", "XADD stream * job"] {
@@ -71,18 +77,21 @@ impl Filling {
     }
 }
 
-fn write_full_queue(client: &mut Client) {
-    let template = Kind::Order.value(0).repeat(2);
-    let jobs = 10 * limit_bytes() / template.len();
-    for number in 0..jobs {
-        let job = format!("{}{template}", noise(number, 20));
-        client.send(&["RPUSH", "queue", &job]);
-        if number % 50 == 49 || number + 1 == jobs {
-            for _ in 0..=number % 50 {
-                client.reply().integer();
-            }
+/// A job that shrinks to less than a tenth.
+fn uniform_job(number: usize) -> String {
+    noise(number, 20) + &Kind::Order.value(0).repeat(2)
+}
+
+/// Pushes such jobs to `queue` until one is refused, `most` at most. Returns whether none was.
+pub fn push_uniform_jobs(client: &mut Client, most: usize) -> bool {
+    const BATCH: usize = 50;
+    (0..most).step_by(BATCH).all(|first| {
+        let numbers = first..most.min(first + BATCH);
+        for number in numbers.clone() {
+            client.send(&["RPUSH", "queue", &uniform_job(number)]);
         }
-    }
+        numbers.filter(|_| client.reply().is_error()).count() == 0
+    })
 }
 
 /// Adds an element to each named collection but the streams, and removes it again. Without

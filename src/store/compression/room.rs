@@ -114,14 +114,31 @@ impl Keyspace {
 
     /// Begins to compress the edited collections, too, because a write would be refused otherwise.
     /// Returns whether a sweep has work. The caller must hold no lock.
+    ///
+    /// Writes go on during a sweep, and their edits would justify the next one without end. So none
+    /// begins unless the edits are more than the data above the limit.
     pub fn hurry_sweep(&self) -> bool {
         let compression = &self.compression;
         if compression.is_sweeping() || compression.is_exhausted.load(Relaxed) {
             return compression.is_sweeping();
         }
-        let has_work = self.sweep_edits(TURNOVER_SHARE * TURNOVER_SHARE) == Some(true);
+        let has_work = self.edited_bytes() as i64 >= self.ledger.budget().excess()
+            && self.sweep_edits(TURNOVER_SHARE * TURNOVER_SHARE) == Some(true);
         compression.is_exhausted.store(!has_work, Relaxed);
         has_work
+    }
+
+    /// The bytes that edits have left plain, in the shards that are not busy.
+    fn edited_bytes(&self) -> usize {
+        let shards =
+            (0..self.shards()).filter_map(|it| self.try_lock_for(it, BACKGROUND_LOCK_WAIT));
+        let of_shard = |shard: ShardGuard<'_>| -> usize {
+            shard
+                .dbs()
+                .map(|(_, db)| db.compressor.unswept.edited_bytes)
+                .sum()
+        };
+        shards.map(of_shard).sum()
     }
 
     /// Starts to compress the edited collections if the cache is above its limit and does not evict
