@@ -229,7 +229,7 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
     let detached = cx
         .data
         .db(&from)
-        .detach(&from, found, room)
+        .detach_for(&from, found, &to, room)
         .ok_or(Error::NoSuchKey)?;
     let target = cx.data.find_for_update(&to);
     cx.data

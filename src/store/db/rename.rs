@@ -99,10 +99,34 @@ impl Db {
     /// Removes an entry and returns its value and metadata. Only small values are copied. `_`
     /// proves that the destination has [room](Db::room).
     pub fn detach(&mut self, key: &Key<'_>, found: Found, _: Room) -> Option<DetachedEntry> {
+        self.detach_keeping(key, found, None)
+    }
+
+    /// As [`Self::detach`], for an entry that is [attached](Self::attach) to `new_key` next, in a
+    /// database with the same number. Replicas then rename a large collection themselves.
+    pub fn detach_for(
+        &mut self,
+        key: &Key<'_>,
+        found: Found,
+        new_key: &Key<'_>,
+        _: Room,
+    ) -> Option<DetachedEntry> {
+        let handle = self.handle(found);
+        let writer = self.log_writer();
+        let is_logged = writer.is_some_and(|mut writer| writer.add_rename(key, handle, new_key));
+        self.detach_keeping(key, found, is_logged.then_some(Tracker::Log))
+    }
+
+    fn detach_keeping(
+        &mut self,
+        key: &Key<'_>,
+        found: Found,
+        kept: Option<Tracker>,
+    ) -> Option<DetachedEntry> {
         let detached = match self.take_value(found) {
             Some(mut value) => {
                 // Changes are tracked by key, and the key changes.
-                for tracker in Tracker::ALL {
+                for tracker in Tracker::ALL.into_iter().filter(|it| Some(*it) != kept) {
                     value.stop_tracking(tracker);
                 }
                 Some(DetachedEntry {

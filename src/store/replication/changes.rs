@@ -21,6 +21,7 @@ use crate::replication::record::{LONG_VALUE_BYTES, PART_BYTES, Record};
 use crate::replication::send_buffer::SendBuffer;
 use crate::value::Value;
 use crate::value::dirty_elements::Tracker;
+use crate::value::rdb::needs_parts;
 
 /// Longest entry that is encoded whenever it changes. Longer ones are listed, which costs about as
 /// much as copying this many bytes.
@@ -261,6 +262,35 @@ impl LogWriter<'_> {
         }
     }
 
+    /// Adds the renaming of a large collection, before it happens. Returns false if the new key must
+    /// be sent as a whole. Otherwise the value must keep its tracker, whose changes then follow
+    /// under the new key.
+    pub(crate) fn add_rename(&mut self, key: &Key<'_>, handle: Handle, new_key: &Key<'_>) -> bool {
+        let is_large = self
+            .encoder
+            .table
+            .object_value(handle)
+            .is_some_and(needs_parts);
+        let are_short = key.bytes.len().max(new_key.bytes.len()) <= INLINE_KEY_MAX;
+        if !is_large || !are_short || key.slot != new_key.slot {
+            return false;
+        }
+        self.track_edit(key, handle);
+        if !self.log.has_slot(key.hashed.slot) || !self.has_tracker(handle) {
+            return false;
+        }
+
+        let record = Record::Rename {
+            key: key.bytes,
+            new_key: new_key.bytes,
+        };
+        put_frame(key.hashed.slot, &mut self.log.records, |out| {
+            record.encode_into(out)
+        });
+        self.log.has_renames = true;
+        true
+    }
+
     /// Ends the tracker of the log on a key's value.
     fn stop_tracker(&mut self, name: &[u8]) {
         let key = self.encoder.table.shard_map.key(name);
@@ -296,7 +326,8 @@ impl LogWriter<'_> {
     /// nothing has changed, or if the log is dropped.
     ///
     /// Each node holds a changeset in one piece. So a collection that would take more than
-    /// `collection_bytes_max` in it drops the log, and replicas copy that key in parts.
+    /// `collection_bytes_max` in it drops the log, and replicas copy that key in parts. Until then
+    /// its database has no replica, so this bound should be as high as the memory allows.
     pub(super) fn seal(
         &mut self,
         sealed_bytes_max: usize,
@@ -399,14 +430,16 @@ impl LogWriter<'_> {
         self.log.put_listed(key.hashed.slot, out);
     }
 
-    /// Stops tracking the edits of the lists that wait for the next seal, so that it sends their
-    /// whole values. The edits would apply only to replicas that have the last sealed changeset,
-    /// not to one that has just received a copy.
-    pub(super) fn stop_list_trackers(&mut self) {
+    /// Stops tracking the collections that wait for the next seal, so that it sends their whole
+    /// values, if their records must not be applied twice: the edits of lists, and any after a
+    /// renaming. These apply only to replicas that have the last sealed changeset, not to one that
+    /// has just received a copy.
+    pub(super) fn stop_unrepeatable_trackers(&mut self) {
+        let has_renames = self.log.has_renames;
         for name in self.log.take_listed() {
             let key = self.encoder.table.shard_map.key(&name);
             self.encoder.with_object(&key, 0, |value| {
-                if let Value::List(_) = value {
+                if has_renames || matches!(value, Value::List(_)) {
                     value.stop_tracking(Tracker::Log);
                 }
             });

@@ -224,6 +224,10 @@ enum IncomingChange<'a> {
     Access {
         accessed_ms: u64,
     },
+    /// The key gets the entry of this one.
+    Rename {
+        old_key: &'a [u8],
+    },
 }
 
 /// Short changes of one shard.
@@ -341,7 +345,8 @@ impl IncomingSlots {
             | Record::Absent { .. }
             | Record::Patch { .. }
             | Record::Expiry { .. }
-            | Record::Access { .. } => {
+            | Record::Access { .. }
+            | Record::Rename { .. } => {
                 let dictionary = self.dictionary.clone();
                 let batch = self.decode_batch(keyspace, records, dictionary.as_ref())?;
                 return self.apply_batch(keyspace, batch, now_ms);
@@ -826,6 +831,7 @@ impl IncomingSlots {
                     expires_at_ms,
                     accessed_ms,
                 } => target.set_expiry(expires_at_ms, accessed_ms, now_ms),
+                IncomingChange::Rename { old_key } => target.take_over(old_key, now_ms),
                 IncomingChange::Access { accessed_ms } => {
                     target.count_access(accessed_ms, now_ms);
                     Ok(true)
@@ -865,6 +871,7 @@ impl IncomingSlots {
                 )
             }
             Record::Absent { key } => (key, IncomingChange::Absent),
+            Record::Rename { key, new_key } => (new_key, IncomingChange::Rename { old_key: key }),
             Record::Patch { key, offset, bytes } => (key, IncomingChange::Patch { offset, bytes }),
             Record::Expiry {
                 key,
@@ -986,6 +993,30 @@ impl<'a> HiddenKey<'a> {
         db.put_transferred(key, found, entry.value, metadata, stats, now_ms)?;
         db.sweep_after_edit();
         Ok(())
+    }
+
+    /// Takes the entry of another key of the slot. Without one, it removes the key and returns
+    /// false.
+    fn take_over(self, old_key: &[u8], now_ms: u64) -> Result<bool, ApplyError> {
+        let Self { db, key } = self;
+        let old_key = db.table.shard_map.key(old_key);
+        if old_key.slot != key.slot {
+            return Err(ApplyError::UnexpectedSlot(old_key.slot));
+        }
+
+        let room = db.room()?;
+        let detached = db
+            .peek(&old_key)
+            .and_then(|found| db.detach(&old_key, found, room));
+        let Some(detached) = detached else {
+            return Self { db, key }.put(None, now_ms).map(|()| false);
+        };
+
+        if let Some(journals) = db.observers.journals_mut() {
+            journals.note_whole(key.hashed.slot, key.bytes);
+        }
+        db.attach(key, db.peek(key), detached, false, now_ms)?;
+        Ok(true)
     }
 
     /// Writes bytes into an incoming string. Returns false if the key is no string of at least

@@ -77,6 +77,8 @@ pub(crate) struct ReplicationLog {
     accesses: Vec<u8>,
     /// The log has dropped its changes since its reader last sealed it.
     pub(super) has_gap: bool,
+    /// Whether `records` may have a renaming.
+    pub(super) has_renames: bool,
     /// The changes before `records`. There are none except while the changeset is being sealed.
     segments: Vec<Segment>,
     segment_bytes: usize,
@@ -348,6 +350,7 @@ impl ReplicationLog {
         });
 
         self.open_changeset = self.open_changeset.next();
+        self.has_renames = false;
         self.segment_bytes = 0;
         self.saved_bytes = 0;
         if ends_batch {

@@ -11,6 +11,7 @@
 //!   7 expiry  key bytes · key · expiration (0: none) · last access
 //!   8 checkpoint  slot (2 bytes) · id (8 bytes) · time (8 bytes) · 1 if it trims the journal, else 0
 //!   9 access  key bytes · key · last access
+//!  10 rename  key bytes · key · key bytes · new key         both keys have the same slot
 //! metadata  flags (bit 0 raw · bit 1 expires · bits 2–3 queue · bits 4–5 frequency · bit 6 attributes)
 //!           · body (0 string · 1 to 6 packed encoding · 16 value in DUMP's format · 17 compressed ·
 //!           32 a part of a collection, plus 1 for the first and 2 for the last · 36 changed elements of one)
@@ -57,6 +58,7 @@ const PATCH: u8 = 6;
 const EXPIRY: u8 = 7;
 const CHECKPOINT: u8 = 8;
 const ACCESS: u8 = 9;
+const RENAME: u8 = 10;
 
 const RAW: u8 = 1;
 const HAS_EXPIRY: u8 = 1 << 1;
@@ -193,6 +195,8 @@ pub enum Record<'a> {
     },
     /// A key was read at this time. The record may arrive after later changes of the key.
     Access { key: &'a [u8], accessed_ms: u64 },
+    /// The entry of a key replaces that of another one in the same slot.
+    Rename { key: &'a [u8], new_key: &'a [u8] },
 }
 
 /// Why bytes are no valid record.
@@ -286,6 +290,11 @@ impl Record<'_> {
                 put_varint(out, expires_at_ms.unwrap_or(0));
                 out.extend_from_slice(&accessed_ms.to_le_bytes());
             }
+            Self::Rename { key, new_key } => {
+                out.push(head(RENAME));
+                put_bytes(out, key);
+                put_bytes(out, new_key);
+            }
             Self::Access { key, accessed_ms } => {
                 out.push(head(ACCESS));
                 put_bytes(out, key);
@@ -373,6 +382,10 @@ impl<'a> Record<'a> {
                     accessed_ms: input.eight_bytes()?,
                 }
             }
+            RENAME => Self::Rename {
+                key: input.bytes(PART_BYTES)?,
+                new_key: input.bytes(PART_BYTES)?,
+            },
             ACCESS => Self::Access {
                 key: input.bytes(PART_BYTES)?,
                 accessed_ms: input.eight_bytes()?,
@@ -667,7 +680,7 @@ mod tests {
     fn overlong_and_unknown_records_are_rejected() {
         let refused = |bytes: &[u8]| Record::decode(bytes).expect_err("it is no record");
         assert_eq!(refused(&[0x31]), RecordError::UnsupportedVersion);
-        assert_eq!(refused(&[0x2A]), RecordError::Unknown);
+        assert_eq!(refused(&[0x2B]), RecordError::Unknown);
         assert_eq!(
             refused(&[0x23, 0x00, 0x50]),
             RecordError::Unknown,

@@ -58,7 +58,7 @@ impl ShardGuard<'_> {
             }
         }
         if has_other_replica && let Some(mut writer) = db.log_writer() {
-            writer.stop_list_trackers();
+            writer.stop_unrepeatable_trackers();
         }
         open_changeset
     }
@@ -68,9 +68,10 @@ impl ShardGuard<'_> {
     /// must skip reserved shards.
     pub fn seal(&mut self) -> Option<Arc<Changeset>> {
         let bytes_max = self.keyspace.backlog_bytes_max();
-        let margin_bytes = self.keyspace.ledger.budget().margin() as usize;
+        let budget = self.keyspace.ledger.budget();
+        let room_bytes = (budget.margin() - budget.excess().min(0)) as usize;
         let mut writer = self.existing_db_mut(ONLY_DB)?.log_writer()?;
-        writer.seal(bytes_max, margin_bytes)
+        writer.seal(bytes_max, room_bytes)
     }
 }
 

@@ -124,6 +124,10 @@ fn all_kinds_of_records_are_frozen() {
             key: b"k",
             accessed_ms: meta.accessed_ms,
         },
+        Record::Rename {
+            key: b"k",
+            new_key: b"n",
+        },
     ];
     let mut written = Vec::from_iter(records.iter().map(encode));
 

@@ -32,7 +32,7 @@ const MEMBERS: u64 = 30_000;
 /// Longest record of a part with small elements.
 const RECORD_BYTES: usize = 80 * 1024;
 
-fn name(kind: &str) -> Vec<u8> {
+pub(super) fn name(kind: &str) -> Vec<u8> {
     format!("{}{kind}", MIGRATING[0]).into_bytes()
 }
 
@@ -850,7 +850,7 @@ fn the_times_of_consumer_groups_are_converted_to_the_clock_of_the_target() {
 }
 
 #[test]
-fn a_collection_beyond_the_margin_leaves_the_log_to_a_copy() {
+fn a_collection_without_room_for_its_records_leaves_the_log_to_a_copy() {
     let source = keyspace(0, Policy::NoEviction, 1);
     source.set_limit_bytes(64 << 20);
     let slot = source.shard_map().key(&name("list")).hashed.slot;
@@ -872,14 +872,15 @@ fn a_collection_beyond_the_margin_leaves_the_log_to_a_copy() {
         let db = shard.db(0);
         db.edit_value(&key, db.peek(&key), START_MS, edit)
             .expect("room");
-        shard.seal()
+        drop(shard);
+        source.lock(0).seal()
     };
 
-    // The margin is 20 MB. A list beyond it stays in the log as long as its edits are smaller.
+    // The ceiling is 84 MB. A list stays in the log as long as its edits fit below it.
     for _ in 0..3 {
         assert!(push(10_000).is_some());
     }
-    assert_eq!(push(25_000), None);
+    assert_eq!(push(30_000), None);
 
     assert!(push(1).is_some_and(|changeset| changeset.bytes() < 20_000));
     source

@@ -24,7 +24,7 @@ use crate::replication::log::{ATOMIC_BATCH_BYTES_MAX, SealCost};
 use crate::replication::record::{LONG_VALUE_BYTES, PART_BYTES, Record};
 use crate::replication::send_buffer::SendBuffer;
 use crate::replication::slots::SlotRole;
-use crate::replication::tests::large::{change_elements, source, write_queues};
+use crate::replication::tests::large::{change_elements, name, source, write_queues};
 use crate::replication::tests::writes::{any_key, change_key};
 use crate::replication::tests::{
     Entries, MIGRATING, OWN, START_MS, deliver, drain, each_shard, entries, flush, keyspace,
@@ -316,7 +316,9 @@ impl World {
             return;
         };
         let room = db.room().expect("room");
-        let detached = db.detach(&from, found, room).expect("it is intact");
+        let detached = db
+            .detach_for(&from, found, &to, room)
+            .expect("it is intact");
         let replaced = db.find(&to, self.now_ms);
         db.attach(&to, replaced, detached, true, self.now_ms)
             .expect("room");
@@ -451,6 +453,50 @@ fn only_the_changes_of_large_collections_are_sent() {
     }
     assert!(replica.incoming.take_lost_keys().is_empty());
     replica.compare(&primary, START_MS);
+}
+
+fn rename(keyspace: &Keyspace, from: &[u8], to: &[u8]) {
+    let [from, to] = [from, to].map(|name| keyspace.shard_map().key(name));
+    let mut shard = keyspace.lock(from.shard);
+    let db = shard.db(0);
+    let found = db.peek(&from).expect("a key");
+    let detached = db.detach_for(&from, found, &to, db.room().expect("room"));
+    db.attach(
+        &to,
+        db.peek(&to),
+        detached.expect("a value"),
+        true,
+        START_MS,
+    )
+    .expect("room");
+}
+
+#[test]
+fn a_large_collection_is_renamed_without_its_elements() {
+    let primary = source();
+    let mut rng = Rng::seeded(1);
+    let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    let mut catch_up = || {
+        let bytes = replica.catch_up(&primary, START_MS);
+        assert!(bytes < 40_000, "{bytes} bytes");
+        assert!(replica.incoming.take_lost_keys().is_empty());
+        replica.compare(&primary, START_MS);
+    };
+
+    for kind in ["set", "sorted", "hash", "list", "stream"].repeat(4) {
+        let [own, other] = [name(kind), name("other")];
+        change_elements(&primary, &mut rng, 1);
+        write_queues(&primary, &mut rng, 1);
+        rename(&primary, &own, &other);
+        set(&primary, &own, b"replaced", ExpiryUpdate::Clear, START_MS);
+        if rng.below(2) == 0 {
+            catch_up();
+        }
+
+        rename(&primary, &other, &own);
+        change_elements(&primary, &mut rng, 1);
+        catch_up();
+    }
 }
 
 /// Clients read the copies of a replica while changes arrive.
