@@ -3,13 +3,13 @@
 use std::fs;
 
 use super::estimate::{estimate, estimated_bytes};
-use support::data::{larder, start_loaded, wait_for_info};
+use support::data::{larder, pipeline, start_loaded, wait_for_info};
 use support::documents::{Kind, Shape, TOO_MANY, count, noise};
 use support::files::directory;
 use support::frame::Frame;
 use support::huge_keys::{
-    Filling, compressed_bytes, digests, limit, limit_bytes, promised_peak_bytes, push_uniform_jobs,
-    settled_bytes, while_editing,
+    Filling, compressed_bytes, digests, job_with_numbers, limit, limit_bytes, promised_peak_bytes,
+    push_jobs, settled_bytes, while_editing,
 };
 use support::limits::peak_bytes;
 use support::server::Server;
@@ -139,8 +139,15 @@ fn a_server_that_refuses_further_jobs_imports_its_own_export() {
     let file = format!("{dir}/export.rdb");
     let server = Server::start(&["--maxmemory", "8mb", "--maxmemory-policy", "noeviction"]);
     let mut client = server.connect();
-    Kind::Session.write(&mut client, 0..100);
-    assert!(!push_uniform_jobs(&mut client, TOO_MANY));
+    pipeline(
+        &mut client,
+        (0..20).map(|number| format!("SET other:{number} 1")),
+    );
+    // The first refusal may come while the last jobs are still plain.
+    for _ in 0..3 {
+        assert!(!push_jobs(&mut client, job_with_numbers, TOO_MANY));
+        settled_bytes(&mut client);
+    }
     let expected = digests(&mut client);
 
     assert!(
@@ -160,14 +167,14 @@ fn random_values_in_the_target_do_not_spoil_the_dictionary_of_an_import() {
     let (_dir, dir) = directory();
     let file = format!("{dir}/export.rdb");
     let source = Server::start(&[]);
-    Shape::OneList.write(&mut source.connect(), Kind::Order, 0..30_000);
+    assert!(push_jobs(&mut source.connect(), job_with_numbers, 30_000));
     assert!(
         larder(source.address(), &["export", &file])
             .status
             .success()
     );
 
-    let [alone, beside] = [0, 300].map(|random_values| {
+    let [alone, beside] = [0, 500].map(|random_values| {
         let target = Server::start(&["--maxmemory", "16mb"]);
         let mut client = target.connect();
         for number in 0..random_values {
@@ -182,7 +189,7 @@ fn random_values_in_the_target_do_not_spoil_the_dictionary_of_an_import() {
                 .status
                 .success()
         );
-        client.line("MEMORY USAGE order:0").integer()
+        client.line("MEMORY USAGE queue").integer()
     });
     assert!(beside < alone + alone / 10, "{beside} of {alone} bytes");
 }

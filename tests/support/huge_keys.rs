@@ -49,10 +49,8 @@ impl Filling {
             Self::Queue => &[(Shape::OneList, Kind::Order, documents)],
             Self::Hash => &[(Shape::OneHash, Kind::Page, documents)],
             Self::FullQueue => {
-                assert!(push_uniform_jobs(
-                    client,
-                    10 * limit_bytes() / uniform_job(0).len()
-                ));
+                let jobs = 10 * limit_bytes() / uniform_job(0).len();
+                assert!(push_jobs(client, uniform_job, jobs));
                 &[]
             }
             Self::Unlike => {
@@ -82,13 +80,22 @@ fn uniform_job(number: usize) -> String {
     noise(number, 20) + &Kind::Order.value(0).repeat(2)
 }
 
-/// Pushes such jobs to `queue` until one is refused, `most` at most. Returns whether none was.
-pub fn push_uniform_jobs(client: &mut Client, most: usize) -> bool {
+/// A job of which little but digits is left after the dictionary's matches.
+pub fn job_with_numbers(number: usize) -> String {
+    let section = |at: usize| {
+        let order = (number * 31 + at) * 7_919 % 1_000_003;
+        format!("Section {at} of your order {order} has been shipped to the address on file. ")
+    };
+    (0..10).map(section).collect()
+}
+
+/// Pushes jobs to `queue` until one is refused, `most` at most. Returns whether none was.
+pub fn push_jobs(client: &mut Client, job: fn(usize) -> String, most: usize) -> bool {
     const BATCH: usize = 50;
     (0..most).step_by(BATCH).all(|first| {
         let numbers = first..most.min(first + BATCH);
         for number in numbers.clone() {
-            client.send(&["RPUSH", "queue", &uniform_job(number)]);
+            client.send(&["RPUSH", "queue", &job(number)]);
         }
         numbers.filter(|_| client.reply().is_error()).count() == 0
     })
@@ -137,9 +144,16 @@ pub fn while_editing<R>(
 
 /// The memory of the keys once no training or sweep runs.
 pub fn settled_bytes(client: &mut Client) -> usize {
-    wait_until("compression rests", || {
-        !["training", "sweeping"].contains(&&*info(client, "compression_state"))
-    });
+    let mut is_resting = false;
+
+    // An idle server sweeps with a small share of its time, so only a standstill is a failure.
+    while !is_resting {
+        let before = info(client, "compression_cpu_seconds");
+        wait_until("compression rests", || {
+            is_resting = !["training", "sweeping"].contains(&&*info(client, "compression_state"));
+            is_resting || info(client, "compression_cpu_seconds") != before
+        });
+    }
     count(client, "used_memory_dataset")
 }
 

@@ -16,6 +16,8 @@ const ARRIVAL_STEP_BYTES: usize = 64 * 1024;
 /// A collection gets a training of its own once it takes this part of the limit. That bounds the
 /// number of trainings in a load. Smaller ones are in the samples of the store soon enough.
 const TRAINED_SHARE: usize = 32;
+/// Trainings of one collection because the memory is almost used up.
+const LATE_TRAININGS_MAX: u8 = 4;
 
 /// The progress of one arriving collection. The ledger counts its memory until this is dropped,
 /// which must happen before the collection is stored.
@@ -30,6 +32,8 @@ pub struct Arrival {
     has_come_compressed: bool,
     /// Its stored size after the last training.
     trained_bytes: usize,
+    /// Its trainings in the second half of the overdraft.
+    late_trainings: u8,
     /// Whether it has started a training in the background.
     is_training: bool,
 }
@@ -51,6 +55,7 @@ impl Arrival {
             saved_bytes: 0,
             has_come_compressed: false,
             trained_bytes: 0,
+            late_trainings: 0,
             is_training: false,
         }
     }
@@ -94,6 +99,15 @@ impl Arrival {
         collection: &mut dyn Compressible,
     ) {
         self.convert(key, collection);
+
+        // Dictionaries for the same elements differ, and the process that held them has kept the
+        // best of several. So a collection that is about to be refused gets further attempts.
+        let budget = self.ledger.budget();
+        if budget.excess() > budget.overdraft() / 2 && self.late_trainings < LATE_TRAININGS_MAX {
+            self.late_trainings += 1;
+            self.trained_bytes = 0;
+        }
+
         if self.needs_training(key, collection) {
             key.keyspace.train_on(collection);
             self.finish(key, collection);
