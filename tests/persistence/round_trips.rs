@@ -143,11 +143,10 @@ fn a_server_that_refuses_further_jobs_imports_its_own_export() {
         &mut client,
         (0..20).map(|number| format!("SET other:{number} 1")),
     );
-    // The first refusal may come while the last jobs are still plain.
-    for _ in 0..3 {
-        assert!(!push_jobs(&mut client, job_with_numbers, TOO_MANY));
-        settled_bytes(&mut client);
-    }
+    assert!(!push_jobs(&mut client, job_with_numbers, TOO_MANY));
+    // How far a full server is above its limit depends on its last sweep.
+    let limit = settled_bytes(&mut client) * 96 / 100;
+    client.check(&format!("CONFIG SET maxmemory {limit}"), "OK");
     let expected = digests(&mut client);
 
     assert!(

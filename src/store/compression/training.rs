@@ -80,14 +80,14 @@ impl Values {
 pub(super) fn train(all: &Values) -> Result<Vec<u8>, &'static str> {
     // The code of single bytes is trained on those that match nothing. A few images or encrypted
     // values have most of these, and would make it useless for all others.
-    let mut ordered = Values::default();
+    let mut structured = Values::default();
     if all.iter().any(is_random) {
         for value in all.iter().filter(|value| !is_random(value)) {
-            ordered.push(value);
+            structured.push(value);
         }
     }
-    let values = if ordered.len() >= VALUES_MIN {
-        &ordered
+    let values = if structured.len() >= VALUES_MIN {
+        &structured
     } else {
         all
     };

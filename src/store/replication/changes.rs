@@ -262,9 +262,9 @@ impl LogWriter<'_> {
         }
     }
 
-    /// Adds the renaming of a large collection, before it happens. Returns false if the new key must
-    /// be sent as a whole. Otherwise the value must keep its tracker, whose changes then follow
-    /// under the new key.
+    /// Adds the renaming of a large collection, before it happens. Returns false if the new key
+    /// must be sent as a whole. Otherwise the value must keep its tracker, whose changes then
+    /// follow under the new key.
     pub(crate) fn add_rename(&mut self, key: &Key<'_>, handle: Handle, new_key: &Key<'_>) -> bool {
         let is_large = self
             .encoder
