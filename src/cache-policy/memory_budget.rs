@@ -149,6 +149,11 @@ impl Budget {
         self.limit + self.margin()
     }
 
+    /// The bytes that the second copy of a large value may take for a short time.
+    pub fn room_for_copy(&self) -> usize {
+        (self.margin() - self.excess().min(0)) as usize
+    }
+
     /// The part of the margin that replication, loads and sweeps may use without an eviction. The
     /// rest is for clients.
     #[inline]

@@ -28,12 +28,77 @@ fn fill(client: &mut Client) {
         ];
         pipeline(client, commands);
     }
+
+    let entries =
+        (1..=ELEMENTS).map(|number| format!("XADD stream {number} job {}", element(number)));
+    pipeline(client, entries);
+    let groups = [
+        &format!("XGROUP CREATE stream group {}", ELEMENTS / 2),
+        "XREADGROUP GROUP group first COUNT 2000 STREAMS stream >",
+    ];
+    pipeline(client, groups.map(String::from));
 }
 
-/// Commands that keep all four collections large.
+/// Commands on the stream. They remove no entry that is pending.
+fn random_stream_edit(rng: &mut Rng) -> String {
+    let id = 1 + rng.below(ELEMENTS);
+    let ids = Vec::from_iter((id..id + 150).map(|id| id.to_string())).join(" ");
+    let consumer = rng.below(3);
+
+    match rng.below(12) {
+        0 => format!("XTRIM stream MINID {}", id / 4),
+        1 => format!("XACK stream group {ids}\nXDEL stream {ids}"),
+        2 => format!("XACK stream group {id}"),
+        3 => format!("XREADGROUP GROUP group c{consumer} COUNT 20 STREAMS stream >"),
+        4 => format!("XCLAIM stream group c{consumer} 0 {ids}"),
+        5 => format!("XGROUP DELCONSUMER stream group c{consumer}"),
+        6 => format!("XGROUP DESTROY stream g{consumer}"),
+        7 => format!(
+            "XGROUP DESTROY stream g{consumer}\nXGROUP CREATE stream g{consumer} {}\n\
+             XREADGROUP GROUP g{consumer} c COUNT 5 STREAMS stream >",
+            2 * ELEMENTS
+        ),
+        8 => vec![format!("XADD stream * job {id}"); 600].join("\n"),
+        _ => format!("XADD stream * job {id} kind {consumer}"),
+    }
+}
+
+/// The entries, counters, groups and pending entries of the stream, without its nodes and times.
+fn stream_state(client: &mut Client) -> Vec<String> {
+    const FIELDS: [&str; 7] = [
+        "last-generated-id",
+        "max-deleted-entry-id",
+        "entries-added",
+        "name",
+        "consumers",
+        "last-delivered-id",
+        "entries-read",
+    ];
+    let stream = client.line("XINFO STREAM stream");
+    let groups = client.line("XINFO GROUPS stream");
+    let mut state = vec![client.line("XRANGE stream - +").to_string()];
+
+    for fields in groups.items().iter().chain([&stream]) {
+        let pairs = fields.items().chunks(2);
+        let chosen = pairs.filter(|pair| FIELDS.contains(&&*pair[0].text()));
+        state.extend(chosen.map(|pair| format!("{} {}", pair[0], pair[1])));
+    }
+    for group in groups.items() {
+        let name = group.items()[1].text();
+        for entry in client
+            .line(&format!("XPENDING stream {name} - + 1000000"))
+            .items()
+        {
+            state.push([0, 1, 3].map(|at| entry.items()[at].to_string()).join(" "));
+        }
+    }
+    state
+}
+
+/// Commands that keep all collections large.
 fn random_edit(rng: &mut Rng) -> Vec<String> {
     let [one, other] = [(); 2].map(|()| element(rng.below(2 * ELEMENTS)));
-    let key = ["list", "set", "hash", "sorted"][rng.below(4) as usize];
+    let key = ["list", "set", "hash", "sorted", "stream"][rng.below(5) as usize];
     let index = rng.below(ELEMENTS / 2);
     let burst = || Vec::from_iter((index..index + 2_500).map(element)).join(" ");
 
@@ -42,7 +107,8 @@ fn random_edit(rng: &mut Rng) -> Vec<String> {
         1 => format!("RPUSH list {}\nLTRIM list 2500 -1", burst()),
         2 => format!("SADD set {}", burst()),
         3 => format!("RENAME {key} other\nRENAME other {key}"),
-        4 => format!("COPY {key} copy REPLACE"),
+        4 if key != "stream" => format!("COPY {key} copy REPLACE"),
+        4..50 => random_stream_edit(rng),
         choice => match choice % 15 {
             0 => format!("LPUSH list {one}"),
             1 => format!("RPUSH list {one}"),
@@ -66,7 +132,14 @@ fn random_edit(rng: &mut Rng) -> Vec<String> {
 #[track_caller]
 fn assert_follows(server: &Server, client: &mut Client, replica: &mut Client) {
     client.check("WAIT 1 0", "1");
-    assert_equal(&contents(replica, 1), &contents(client, 1));
+    let [mut copies, mut originals] = [&mut *replica, client].map(|it| contents(it, 1));
+    // That digest depends on the nodes, which each server forms itself.
+    for keys in [&mut copies, &mut originals] {
+        keys.entry((0, b"stream".to_vec()))
+            .and_modify(|stream| stream.0 = 0);
+    }
+    assert_equal(&copies, &originals);
+    assert!(stream_state(replica) == stream_state(client));
     assert_eq!(info(replica, "unexpected_error_replies"), "0");
     assert_eq!(server.output().matches("sending a snapshot").count(), 1);
 }
@@ -117,6 +190,9 @@ fn an_edit_does_not_send_the_whole_collection() {
             "SADD set new",
             "ZADD sorted 2 new",
             "HSET hash new value",
+            "XADD stream * job new",
+            "XREADGROUP GROUP group second COUNT 1 STREAMS stream >",
+            "XDEL stream 100",
             &expiry(LATER_MS),
         ];
         let offset = || -> u64 {

@@ -2,6 +2,8 @@
 //! after crashes.
 
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 use std::thread;
@@ -12,6 +14,7 @@ use support::data::{
     assert_equal, contents, fill_all_types, fill_strings, fill_with_noise, info, pipeline, rounds,
     start_loaded, wait_for_info,
 };
+use support::documents::noise;
 use support::files::directory;
 use support::frame::Frame;
 use support::http;
@@ -270,6 +273,31 @@ fn a_client_that_leaves_while_its_write_waits_for_a_snapshot_loses_no_write() {
     wait_until("all writes have run", || {
         client.line("LLEN log").integer() == ELEMENTS + writers
     });
+}
+
+#[test]
+fn a_write_waits_for_a_slow_snapshot_if_there_is_no_room_for_the_old_value() {
+    let server = Server::start(&["--maxmemory", "32mb", "--maxmemory-policy", "noeviction"]);
+    let mut client = server.connect();
+    for field in 0..3_000 {
+        client.cmd(&["HSET", "hash", &field.to_string(), &noise(field, 8_000)]);
+    }
+
+    // This reader stops within the hash.
+    let mut reader = TcpStream::connect(server.address()).expect("a connection");
+    let request = b"REPLCONF capa eof\r\nREPLCONF rdb-only 1\r\nSYNC\r\n";
+    reader.write_all(request).expect("a request");
+    reader
+        .read_exact(&mut vec![0; 1 << 20])
+        .expect("a snapshot");
+
+    let mut writer = server.connect();
+    writer.send_line("HSET hash new value");
+    thread::sleep(Duration::from_secs(2));
+    client.check("HEXISTS hash new", "0");
+
+    drop(reader);
+    writer.expect("1");
 }
 
 #[test]

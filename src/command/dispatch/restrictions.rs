@@ -18,7 +18,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::key::Key;
 
-/// Longest wait of a write for a snapshot. Then the write saves the old value itself.
+/// After this wait for a snapshot, a write saves the old value itself, if there is room for that.
 const WRITE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Checks a command, or for EXEC all commands of its transaction.
@@ -40,7 +40,7 @@ pub(crate) fn check(
 
     // The gateway holds its commands until the node has loaded its keys and joined (`joining`).
     let waits_for_join = session.via_gateway() && hub.persistence.has(Restriction::Joining);
-    let mut must_wait = false;
+    let mut old_state_bytes = None;
     for (spec, args) in specs.chain([(command.spec, args)]) {
         if !session.is_internal() && !waits_for_join {
             check_loaded(hub, db, spec, args)?;
@@ -54,14 +54,16 @@ pub(crate) fn check(
                 hub.retire_restart_file();
             }
         }
-        must_wait |= waits_for_snapshot(hub, db, spec, args);
+        old_state_bytes = old_state_bytes.max(awaited_by_snapshot(hub, db, spec, args));
     }
 
     // Inside MULTI the command is only queued, and its EXEC waits instead.
-    if !must_wait || session.transaction.is_some() && !is_exec {
+    let Some(bytes) = old_state_bytes.filter(|_| session.transaction.is_none() || is_exec) else {
         return Ok(());
-    }
-    if session.note_retry(worker.hub.run_time()) < WRITE_DELAY_MAX {
+    };
+    if session.note_retry(hub.run_time()) < WRITE_DELAY_MAX
+        || bytes > hub.keyspace.ledger.budget().room_for_copy()
+    {
         Err(AdmitError::Wait(Wait::SnapshotLag))
     } else {
         Ok(())
@@ -132,26 +134,31 @@ fn check_loaded(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> Result<(),
     Ok(())
 }
 
-/// Whether the command writes a key that the running snapshot should save first.
-fn waits_for_snapshot(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> bool {
-    let Some(open) = hub
+/// If the command writes keys that the running snapshot should save first: the memory that their
+/// old states would take otherwise.
+fn awaited_by_snapshot(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> Option<usize> {
+    let open = hub
         .keyspace
         .open_slot()
-        .filter(|_| spec.has(WRITE) || spec.script.is_some())
-    else {
-        return false;
-    };
+        .filter(|_| spec.has(WRITE) || spec.script.is_some())?;
     let lock = || hub.keyspace.lock(hub.keyspace.shard_map().shard_of(open));
     // A write without keys, such as FLUSHALL, may concern any of them.
     if spec.has(WRITE) && !spec.has_keys() {
-        return lock().dbs().any(|(_, db)| db.delays_flush());
+        return lock().dbs().any(|(_, db)| db.delays_flush()).then_some(0);
     }
-    any_key(hub, db, spec, args, |key| {
-        key.slot == open
-            && lock()
-                .existing_db_mut(db)
-                .is_some_and(|db| db.delays_write(key))
-    })
+
+    let mut bytes = None;
+    // A command whose keys are unknown will fail.
+    let _ = key_positions::for_each_key(spec, args, |at, _| {
+        let key = hub.keyspace.map_of(db).key(&args[at]);
+        if key.slot == open
+            && let Some(db) = lock().existing_db_mut(db)
+            && db.delays_write(&key)
+        {
+            *bytes.get_or_insert(0) += db.old_state_bytes(&key);
+        }
+    });
+    bytes
 }
 
 fn any_key(

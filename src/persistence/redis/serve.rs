@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::redis::update_commands::{UpdateCommands, has_field_ttls, push_command};
+use crate::redis::push_command;
+use crate::redis::update_commands::{UpdateCommands, has_field_ttls};
 use crate::save::{Recipient, SaveOptions, write_snapshot};
 use larder_base::rng::Rng;
 use larder_cluster_rules::slot_set::SlotSet;

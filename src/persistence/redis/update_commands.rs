@@ -3,6 +3,8 @@
 //! Most keys take one RESTORE or DEL. The edits of a large collection form one transaction, so that
 //! no client of the replica sees a part of them.
 
+use crate::redis::push_command;
+use crate::redis::stream_commands::push_stream_edit;
 use larder_base::num::DoubleText;
 use larder_rdb::value_dump;
 use larder_resp::reply::Reply;
@@ -86,13 +88,6 @@ pub(super) fn has_field_ttls(update: &KeyUpdate) -> bool {
     }
 }
 
-pub(super) fn push_command(out: &mut Reply, words: &[&[u8]]) {
-    out.array(words.len());
-    for word in words {
-        out.bulk(word);
-    }
-}
-
 /// Appends commands on one key.
 struct KeyCommands<'a> {
     name: &'a [u8],
@@ -139,6 +134,7 @@ impl KeyCommands<'_> {
             CollectionEdit::Remove(ValueType::Set, members) => self.push_each("SREM", members),
             CollectionEdit::Remove(_, members) => self.push_each("ZREM", members),
             CollectionEdit::Add(part) => self.add(part.as_ref()),
+            CollectionEdit::Stream(edit) => push_stream_edit(self.out, self.name, edit),
         }
     }
 

@@ -15,8 +15,8 @@ use crate::memory::arena::Handle;
 use crate::replication::changes::LogWriter;
 use crate::replication::encode::EntryEncoder;
 use crate::replication::journal::Journals;
-use crate::snapshot::collection_edits::is_sent_as_edits;
-use crate::value::dirty_elements::Tracker;
+use crate::snapshot::collection_edits::TrackedCopy;
+use crate::value::Value;
 
 impl Db {
     /// The observers of this database.
@@ -97,6 +97,16 @@ impl Db {
         open.delays_write(&self.table, key)
     }
 
+    /// About the memory that a snapshot takes for the old state of a key if its write does not
+    /// wait. A string or list shares its bytes.
+    pub fn old_state_bytes(&self, key: &Key<'_>) -> usize {
+        let handle = self.table.peek(key);
+        match handle.and_then(|handle| self.table.object_value(handle)) {
+            None | Some(Value::Str(_) | Value::List(_)) => 0,
+            Some(value) => value.heap_bytes(),
+        }
+    }
+
     /// As [`Self::delays_write`], for a write of all keys.
     pub fn delays_flush(&self) -> bool {
         self.observers
@@ -126,11 +136,9 @@ impl Db {
 
     #[cold]
     fn start_redis_tracker(&mut self, key: &Key<'_>) {
-        let tracker = self.encoder().with_object(key, 0, |value| {
-            is_sent_as_edits(value).then(|| value.track_changes(Tracker::Redis))?
-        });
-        if let Some((tracker, pending)) = tracker.flatten().zip(self.observers.changed_keys_mut()) {
-            pending.add_tracker(key.bytes, tracker);
+        let copy = self.encoder().with_object(key, 0, TrackedCopy::of);
+        if let Some((copy, pending)) = copy.flatten().zip(self.observers.changed_keys_mut()) {
+            pending.add_tracker(key.bytes, copy);
         }
     }
 

@@ -68,8 +68,7 @@ impl ShardGuard<'_> {
     /// must skip reserved shards.
     pub fn seal(&mut self) -> Option<Arc<Changeset>> {
         let bytes_max = self.keyspace.backlog_bytes_max();
-        let budget = self.keyspace.ledger.budget();
-        let room_bytes = (budget.margin() - budget.excess().min(0)) as usize;
+        let room_bytes = self.keyspace.ledger.budget().room_for_copy();
         let mut writer = self.existing_db_mut(ONLY_DB)?.log_writer()?;
         writer.seal(bytes_max, room_bytes)
     }

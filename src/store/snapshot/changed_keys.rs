@@ -156,7 +156,7 @@ impl ShardChanges<'_> {
     }
 
     /// Reads the next keys under one hold of the shard's lock, and none while a script has reserved
-    /// the shard. A string or stream is encoded as a whole.
+    /// the shard. A string is encoded as a whole.
     ///
     /// # Errors
     /// See [`ChangesLost`].
@@ -221,17 +221,18 @@ impl ShardChanges<'_> {
         steps: &mut EditSteps,
         now_ms: u64,
     ) -> Result<Option<KeyUpdate>, ChangesLost> {
-        let tracker = pending_keys(db)?.trackers.remove(key.bytes);
+        let copy = pending_keys(db)?.trackers.remove(key.bytes);
         let stepped = db.encoder().with_object(key, now_ms, |value| {
-            let tracker = tracker
-                .filter(|tracker| value.changed_len(*tracker).is_some())
+            let mut copy = copy
+                .filter(|copy| copy.follows(value))
                 .or_else(|| steps.start_over(value))?;
-            Some((tracker, steps.step(value, tracker), value.plain_bytes()))
+            let is_done = steps.step(value, &mut copy);
+            Some((copy, is_done, value.plain_bytes()))
         });
-        let Some((tracker, is_done, plain_bytes)) = stepped.flatten() else {
+        let Some((copy, is_done, plain_bytes)) = stepped.flatten() else {
             return Ok(None);
         };
-        pending_keys(db)?.add_tracker(key.bytes, tracker);
+        pending_keys(db)?.add_tracker(key.bytes, copy);
 
         // The replica holds all edits until the last one.
         if steps.bytes > 2 * plain_bytes + self.max_bytes {

@@ -4,6 +4,7 @@
 //! Without one, the replica's copy is cleared and filled again, while a new tracker records what
 //! changes meanwhile.
 
+use crate::snapshot::stream_edits::{StreamCopy, StreamEdit};
 use crate::value::dirty_elements::{Tracker, TrackerId};
 use crate::value::list::Splice;
 use crate::value::rdb::{self, CollectionDelta, Dialect, PartStart};
@@ -22,11 +23,31 @@ pub enum CollectionEdit {
     Remove(ValueType, Vec<Box<[u8]>>),
     /// Adds or replaces the fields or members of this hash, set or sorted set.
     Add(Value),
+    Stream(StreamEdit),
 }
 
-/// Whether a value is sent as edits. Redis's commands cannot build every state of a stream.
-pub(crate) fn is_sent_as_edits(value: &Value) -> bool {
-    rdb::needs_parts(value) && !matches!(value, Value::Stream(_))
+/// What the replica has of a large collection.
+#[derive(Debug)]
+pub(crate) struct TrackedCopy {
+    tracker: TrackerId,
+    stream: StreamCopy,
+}
+
+impl TrackedCopy {
+    /// Starts to track a value that the replica has; `None` if it is no large collection.
+    pub(crate) fn of(value: &mut Value) -> Option<Self> {
+        let tracker = rdb::needs_parts(value).then(|| value.track_changes(Tracker::Redis))??;
+        let stream = match value {
+            Value::Stream(stream) => StreamCopy::of(stream),
+            _ => StreamCopy::default(),
+        };
+        Some(Self { tracker, stream })
+    }
+
+    /// Whether its tracker has recorded all changes of this value.
+    pub(super) fn follows(&self, value: &mut Value) -> bool {
+        value.changed_len(self.tracker).is_some()
+    }
 }
 
 /// The progress of the scan that fills an empty copy of a hash, set or sorted set.
@@ -48,26 +69,31 @@ pub(super) struct EditSteps {
 }
 
 impl EditSteps {
-    /// Begins with an empty copy. Returns its tracker; `None` if the value is not sent as edits.
-    pub(super) fn start_over(&mut self, value: &mut Value) -> Option<TrackerId> {
-        if !is_sent_as_edits(value) {
-            return None;
+    /// Begins with an empty copy, and returns it; `None` if the value is no large collection.
+    pub(super) fn start_over(&mut self, value: &mut Value) -> Option<TrackedCopy> {
+        let mut copy = TrackedCopy::of(value)?;
+        self.scan = Scan::Done;
+        match value {
+            Value::List(list) => list.chunks_mut()?.clear_copy(copy.tracker),
+            Value::Stream(_) => copy.stream = StreamCopy::default(),
+            _ => self.scan = Scan::Begun(None),
         }
-        let tracker = value.track_changes(Tracker::Redis)?;
 
-        self.scan = match value {
-            Value::List(list) => {
-                list.chunks_mut()?.clear_copy(tracker);
-                Scan::Done
-            }
-            _ => Scan::Begun(None),
-        };
         self.edits.push(CollectionEdit::Clear);
-        Some(tracker)
+        Some(copy)
     }
 
     /// Takes the next edits. Returns whether the copy then equals the value.
-    pub(super) fn step(&mut self, value: &mut Value, tracker: TrackerId) -> bool {
+    pub(super) fn step(&mut self, value: &mut Value, copy: &mut TrackedCopy) -> bool {
+        let tracker = copy.tracker;
+        if let Value::Stream(stream) = value {
+            let step = copy.stream.step(stream, tracker);
+            self.bytes += step.bytes;
+            self.edits
+                .extend(step.edits.into_iter().map(CollectionEdit::Stream));
+            return step.is_done;
+        }
+
         if let Value::List(list) = value {
             // A busy queue changes at its front in each step, which must not starve its back.
             let end = self.bytes + LIST_STEP_BYTES;

@@ -16,6 +16,7 @@
 //! changed_keys      keys that changed since a snapshot, for a Redis that replicates this server
 //! pending_keys      the record of these keys in one database
 //! collection_edits  the changes of a large collection among them
+//! stream_edits      those of a large stream
 //! ```
 
 pub mod changed_keys;
@@ -26,6 +27,7 @@ pub(super) mod open_slot;
 pub(super) mod pending_keys;
 pub mod records;
 mod steps;
+pub mod stream_edits;
 #[cfg(test)]
 mod tests;
 pub mod walk;

@@ -6,7 +6,7 @@ use ahash::RandomState;
 
 use crate::local_slot::LocalSlot;
 use crate::replication::dirty_keys::DirtyKeys;
-use crate::value::dirty_elements::TrackerId;
+use crate::snapshot::collection_edits::TrackedCopy;
 
 /// The state behind [`ChangedKeys`](super::changed_keys::ChangedKeys).
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub(crate) struct PendingKeys {
     pub(crate) names: DirtyKeys,
     /// The large collections that have changed since the snapshot. A tracker that is still on its
     /// value has all that the replica lacks.
-    pub(super) trackers: HashMap<Box<[u8]>, TrackerId, RandomState>,
+    pub(super) trackers: HashMap<Box<[u8]>, TrackedCopy, RandomState>,
     /// For each slot, whether the snapshot has taken it. It has the earlier changes itself.
     is_saved: Vec<bool>,
 }
@@ -47,7 +47,7 @@ impl PendingKeys {
         self.is_saved[slot.index()] && !self.trackers.contains_key(key) && !self.names.contains(key)
     }
 
-    pub(crate) fn add_tracker(&mut self, key: &[u8], tracker: TrackerId) {
-        self.trackers.insert(key.into(), tracker);
+    pub(crate) fn add_tracker(&mut self, key: &[u8], copy: TrackedCopy) {
+        self.trackers.insert(key.into(), copy);
     }
 }

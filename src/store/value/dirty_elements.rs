@@ -118,14 +118,16 @@ impl DirtyElements {
     #[inline]
     pub(crate) fn mark_dirty(&mut self, name: &[u8]) {
         if self.0.is_some() {
-            self.record(name);
+            self.record(name, &Tracker::ALL);
         }
     }
 
+    /// As [`Self::mark_dirty`], for some of the trackers.
     #[cold]
-    fn record(&mut self, name: &[u8]) {
+    pub(crate) fn record(&mut self, name: &[u8], purposes: &[Tracker]) {
         let Some(trackers) = &mut self.0 else { return };
-        for tracker in trackers.iter_mut() {
+        for purpose in purposes {
+            let tracker = &mut trackers[*purpose as usize];
             if let Some(tracked) = tracker {
                 tracked.changes.record(name);
                 if tracked.changes.is_overflowed() {

@@ -155,8 +155,8 @@ pub(crate) fn encode_delta(
                 None => items.put_id(NODE_REMOVED, master),
             },
             DirtyItem::Name(name) => items.put_name(GROUP_REMOVED, &name),
-            // Recorded in groups only.
-            DirtyItem::GroupMeta => {}
+            // These are recorded in groups only, and for Redis only.
+            DirtyItem::GroupMeta | DirtyItem::Deleted(_) => {}
         }
     }
 
@@ -279,7 +279,7 @@ impl<'o> StreamPartWriter<'o> {
 
     fn put_dirty(&mut self, group: &ConsumerGroup, dirty: &DirtyItem) {
         match dirty {
-            DirtyItem::GroupMeta => self.elements += 1,
+            DirtyItem::GroupMeta | DirtyItem::Deleted(_) => self.elements += 1,
             DirtyItem::Name(name) => {
                 match group
                     .find_consumer(name)

@@ -9,7 +9,7 @@
 //! The target accepts items in any order; later ones replace earlier ones.
 
 use super::group::ConsumerGroup;
-use super::id::StreamId;
+use super::id::{ID_BYTES, StreamId};
 use super::node::{self, NodeHeader};
 use super::{Stream, group_bytes};
 use crate::value::dirty_elements::{DirtyElements, Tracker, TrackerId};
@@ -18,6 +18,7 @@ use crate::value::stream::entries::{StreamEntries, StreamMeta};
 
 const ID: u8 = 0;
 const NAME: u8 = 1;
+const DELETED: u8 = 2;
 
 /// A changed part of a stream or group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,18 +29,26 @@ pub enum DirtyItem {
     Id(StreamId),
     /// Name of a removed group, or of a changed consumer.
     Name(Box<[u8]>),
+    /// A deleted entry. Only [`Tracker::Redis`] records it, because Redis takes no nodes.
+    Deleted(StreamId),
 }
 
 impl DirtyItem {
     fn from_name(name: &[u8]) -> Self {
+        let id_of = |id| StreamId::from_bytes(id).expect("a whole ID follows its tag");
         match name.split_first() {
-            Some((&ID, id)) => {
-                Self::Id(StreamId::from_bytes(id).expect("a whole ID follows its tag"))
-            }
+            Some((&ID, id)) => Self::Id(id_of(id)),
+            Some((&DELETED, id)) => Self::Deleted(id_of(id)),
             Some((_, name)) => Self::Name(name.into()),
             None => Self::GroupMeta,
         }
     }
+}
+
+fn tagged(tag: u8, id: StreamId) -> [u8; 1 + ID_BYTES] {
+    let mut name = [tag; 1 + ID_BYTES];
+    name[1..].copy_from_slice(&id.to_bytes());
+    name
 }
 
 impl DirtyElements {
@@ -50,9 +59,14 @@ impl DirtyElements {
     #[inline]
     pub(super) fn mark_id(&mut self, id: StreamId) {
         if self.is_tracked() {
-            let mut name = [ID; 17];
-            name[1..].copy_from_slice(&id.to_bytes());
-            self.mark_dirty(&name);
+            self.mark_dirty(&tagged(ID, id));
+        }
+    }
+
+    #[inline]
+    pub(super) fn mark_deleted(&mut self, id: StreamId) {
+        if self.is_tracked() {
+            self.record(&tagged(DELETED, id), &[Tracker::Redis]);
         }
     }
 

@@ -4,7 +4,7 @@
 //! entry stay below 1 GiB in total. A node accepts entries up to the limits of [`Thresholds`].
 
 use crate::value::Thresholds;
-use crate::value::dirty_elements::DirtyElements;
+use crate::value::dirty_elements::{DirtyElements, Tracker};
 use crate::value::listpack::{Pack, PackBuf, PackOffset};
 use crate::value::stream::cursor::{Direction, EntryCursor};
 use crate::value::stream::id::StreamId;
@@ -292,6 +292,7 @@ impl StreamEntries {
             return false;
         }
         self.dirty_elements.mark_id(master);
+        self.dirty_elements.mark_deleted(id);
         let before_bytes = node.capacity_bytes();
         let before_len = node.bytes_len();
         if header.live <= 1 {
@@ -341,6 +342,11 @@ impl StreamEntries {
         entries_added: Option<u64>,
         max_deleted_id: Option<StreamId>,
     ) {
+        // A Redis replica gets the entries behind its last ID, and would miss the next ones.
+        if last_id < self.meta.last_id {
+            self.dirty_elements.stop_tracking(Tracker::Redis);
+        }
+
         if last_id < self.meta.last_id
             && let Some((master, node)) = self.nodes.last().and_then(|last| self.nodes.at_mut(last))
         {
