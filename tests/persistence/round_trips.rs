@@ -79,6 +79,10 @@ fn assert_survives_each_way(filling: Filling) {
         .as_ref()
         .map(|redis| while_editing(address, 0, &expected, || follow(redis, address)));
     for key in expected.keys() {
+        // A full queue does not fit twice.
+        if !matches!(filling, Filling::FullQueue) {
+            client.check_all(&format!("COPY {key} copy => 1\nRENAME copy {key} => OK"));
+        }
         client.check_all(&format!(
             "RENAME {key} other => OK\nMOVE other 1 => 1\nSELECT 1 => OK\nMOVE other 0 => 1\n\
              SELECT 0 => OK\nRENAME other {key} => OK"
@@ -88,7 +92,7 @@ fn assert_survives_each_way(filling: Filling) {
         client.check("WAIT 1 0", "1");
         replica.check("REPLICAOF NO ONE", "OK");
     }
-    check("RENAME and MOVE beside a replica", &original);
+    check("COPY, RENAME and MOVE beside a replica", &original);
 
     let forecast = count(&mut client, "used_memory");
     assert!(original.terminate().success());

@@ -279,7 +279,7 @@ fn a_client_that_leaves_while_its_write_waits_for_a_snapshot_loses_no_write() {
 fn a_write_waits_for_a_slow_snapshot_if_there_is_no_room_for_the_old_value() {
     let server = Server::start(&["--maxmemory", "32mb", "--maxmemory-policy", "noeviction"]);
     let mut client = server.connect();
-    for field in 0..3_000 {
+    for field in 0..3_700 {
         client.cmd(&["HSET", "hash", &field.to_string(), &noise(field, 8_000)]);
     }
 
