@@ -10,7 +10,7 @@ use support::files::directory;
 use support::program::larder_path;
 use support::server::{Server, reserve_port, wait_until};
 use support::tool;
-use support::transfer::{NO_DELAY, import_under_load, url};
+use support::transfer::{NO_DELAY, RunningImport, import_under_load, url};
 
 #[test]
 fn an_import_has_every_acknowledged_write_despite_a_lost_connection() {
@@ -99,19 +99,51 @@ fn an_import_stops_if_the_target_is_too_small() {
         return;
     };
     fill_with_noise(&mut redis.connect(), 100_000);
-    for policy in ["allkeys-lru", "noeviction"] {
-        let server = Server::start(&["--maxmemory", "6mb", "--maxmemory-policy", policy]);
-        let output = larder(
-            server.address(),
-            &["import", &url(redis.address()), "--cut-over"],
-        );
-        assert!(
-            !output.status.success() && output.all().contains("the target is too small"),
-            "{}",
-            output.all()
-        );
-    }
+    let server = Server::start(&["--maxmemory", "6mb", "--maxmemory-policy", "noeviction"]);
+    let output = larder(
+        server.address(),
+        &["import", &url(redis.address()), "--cut-over"],
+    );
+    assert!(
+        !output.status.success() && output.all().contains("the target is too small"),
+        "{}",
+        output.all()
+    );
     redis.connect().check("SET still writable", "OK");
+}
+
+#[test]
+fn a_live_import_goes_on_beside_evictions_and_builds_on_no_evicted_key() {
+    let Some(redis) = Server::start_redis(&NO_DELAY) else {
+        return;
+    };
+    let mut source = redis.connect();
+    source.check_all(
+        "SET counter 5 => OK\nRPUSH list a b => 2\nSET token a EX 9000 => OK\nSET idle 1 => OK",
+    );
+    source.check(
+        "EVAL \"for n = 1, 90000 do redis.call('SADD', 'large', 'member:' .. n) end\" 0",
+        "nil",
+    );
+    let server = Server::start(&["--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"]);
+    let mut import = RunningImport::start(server.address(), &[&url(redis.address())]);
+    import.wait_for("following its changes");
+
+    let mut target = server.connect();
+    fill_with_noise(&mut target, 200_000);
+    target.check("EXISTS counter list token idle large", "0");
+    source.check_all("INCR counter => 6\nRPUSH list c => 3\nSET token b KEEPTTL => OK");
+    let output = import.cut_over();
+
+    assert!(output.status.success(), "{}", output.all());
+    for part in [
+        "3 keys are equal",
+        "has evicted",
+        "2 of them among those compared",
+    ] {
+        assert!(output.stdout.contains(part), "{}", output.all());
+    }
+    target.check_all("GET counter => \"6\"\nLLEN list => 3\nPERSIST token => 1");
 }
 
 #[test]

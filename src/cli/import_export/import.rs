@@ -27,7 +27,7 @@ use larder_base::file;
 use larder_base::rng::Rng;
 use larder_base::text::human_memory;
 use larder_base::text::{counted, counted_with_verb};
-use larder_persistence::redis::replicaof::copier::Copier;
+use larder_persistence::redis::replicaof::copier::{Copier, full_target};
 use larder_persistence::redis::replicaof::network::NetworkTarget;
 use larder_persistence::redis::replicaof::source::ITEM_MAX_BYTES;
 use larder_persistence::redis::replicaof::stages::{FollowOptions, follow};
@@ -137,8 +137,7 @@ impl fmt::Display for ImportedFile {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&counted(self.keys, "key"))?;
         if self.evicted_keys > 0 {
-            let evicted = counted(self.evicted_keys, "key");
-            write!(out, "; the target is full, and has evicted {evicted}")?;
+            write!(out, "; {}", full_target(self.evicted_keys))?;
         }
         Ok(())
     }
@@ -178,7 +177,7 @@ pub(super) fn copy_file(
     warn_of_gateway(server, report)?;
 
     let clock = Clock::system();
-    let mut copier = Copier::for_file(NetworkTarget::open(server, false)?);
+    let mut copier = Copier::new(NetworkTarget::open(server, false)?, None, true);
     let mut keys = 0;
     let mut timer = ProgressTimer::new(clock.wall_ms());
 
@@ -205,7 +204,7 @@ pub(super) fn copy_file(
 
     Ok(ImportedFile {
         keys,
-        evicted_keys: copier.take_evictions(),
+        evicted_keys: copier.evictions(),
         skipped: copier.skipped().clone(),
     })
 }
@@ -419,13 +418,23 @@ impl LiveImport<'_> {
         let (keys, commands) = totals(sources);
         let equal: u64 = compared.iter().map(|own| own.equal_keys).sum();
         let are_equal = counted_with_verb(equal, "key", "is", "are") + " equal";
-        let check = match compared.iter().map(|own| own.remaining_keys).sum::<u64>() {
+        let mut check = match compared.iter().map(|own| own.remaining_keys).sum::<u64>() {
             0 => format!("{are_equal}, and none differs"),
             remaining => format!(
                 "{are_equal}, about {} % of all; --compare gives more time for the others",
                 equal * 100 / (equal + remaining)
             ),
         };
+
+        // Each source's count covers the whole target.
+        let evictions = compared.iter().map(|own| own.evictions).max();
+        if let Some(evictions @ 1..) = evictions {
+            let missing: u64 = compared.iter().map(|own| own.evicted_keys).sum();
+            check += &format!(
+                "; {}, {missing} of them among those compared",
+                full_target(evictions)
+            );
+        }
 
         let next = match self.args.pause_seconds {
             0 => "Switch the clients to the target now.".to_owned(),

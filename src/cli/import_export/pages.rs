@@ -34,6 +34,10 @@ impl CopiedKey<'_> {
         }
     }
 
+    pub(super) fn exists(&mut self) -> anyhow::Result<bool> {
+        Ok(self.call("EXISTS", &[])? != OwnedFrame::Integer(0))
+    }
+
     pub(super) fn expires(&mut self) -> anyhow::Result<bool> {
         Ok(matches!(self.call("PTTL", &[])?, OwnedFrame::Integer(0..)))
     }

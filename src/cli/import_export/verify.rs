@@ -1,6 +1,6 @@
 //! Compares the keys of a source with those of the target, at the end of an import: their values by
 //! digest, and whether they expire. Further keys of the target do not count, since it need not be
-//! empty at the start.
+//! empty at the start. It may lack as many keys as it has evicted.
 
 use std::sync::atomic::Ordering;
 
@@ -38,6 +38,9 @@ const DIGEST_SEED: u64 = 1;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Compared {
     pub equal_keys: u64,
+    /// Keys that the target lacks, and all that it has evicted during the import.
+    pub evicted_keys: u64,
+    pub evictions: u64,
     /// Keys for which the time did not suffice. The number is an estimate, but 0 only if there are
     /// none.
     pub remaining_keys: u64,
@@ -50,6 +53,11 @@ struct Comparison<'a> {
     equal_keys: u64,
     /// The elements in the earlier parts of the present collection.
     equal_elements: usize,
+    /// The target lacks that collection.
+    skips_parts: bool,
+    evicted_keys: u64,
+    /// The target's evictions at the last look.
+    evictions: u64,
 }
 
 /// Compares keys for about `seconds`. It reads them from `snapshot`, or else by SCAN. The source
@@ -70,6 +78,9 @@ pub(super) fn compare(
         deadline_ms: clock.wall_ms() + seconds * 1000,
         equal_keys: 0,
         equal_elements: 0,
+        skips_parts: false,
+        evicted_keys: 0,
+        evictions: 0,
     };
 
     let (is_complete, total_keys) = match snapshot {
@@ -89,15 +100,21 @@ pub(super) fn compare(
         }
     };
 
-    let equal_keys = comparison.equal_keys;
+    let Comparison {
+        equal_keys,
+        evicted_keys,
+        ..
+    } = comparison;
     let remaining_keys = if is_complete {
         0
     } else {
         // `total_keys` may be outdated, and the summary takes 0 for a complete comparison.
-        total_keys.saturating_sub(equal_keys).max(1)
+        total_keys.saturating_sub(equal_keys + evicted_keys).max(1)
     };
     Ok(Compared {
         equal_keys,
+        evicted_keys,
+        evictions: copier.evictions(),
         remaining_keys,
     })
 }
@@ -144,7 +161,20 @@ fn difference(key: &[u8]) -> anyhow::Error {
 impl Comparison<'_> {
     /// Whether the time is over. Even without time, the first step runs.
     fn is_late(&self) -> bool {
-        self.equal_keys > 0 && self.clock.wall_ms() >= self.deadline_ms
+        self.equal_keys + self.evicted_keys > 0 && self.clock.wall_ms() >= self.deadline_ms
+    }
+
+    /// Counts a key that the target lacks.
+    ///
+    /// # Errors
+    /// No eviction explains it.
+    fn count_missing(&mut self, key: &[u8]) -> anyhow::Result<()> {
+        if self.evicted_keys == self.evictions {
+            self.evictions = self.copier.evictions();
+        }
+        self.evicted_keys += 1;
+        ensure!(self.evicted_keys <= self.evictions, difference(key));
+        Ok(())
     }
 
     /// Returns whether the time has sufficed for all keys.
@@ -279,10 +309,11 @@ impl Comparison<'_> {
                     && digest_of(&copy.value, horizon_ms).is_ok_and(|own| own == digest)
             };
 
-            if !has_expired && !copy.is_some_and(is_equal) {
-                return Err(difference(key));
+            match copy.map(is_equal) {
+                Some(false) if !has_expired => return Err(difference(key)),
+                None if !has_expired => self.count_missing(key)?,
+                _ => self.equal_keys += 1,
             }
-            self.equal_keys += 1;
         }
         Ok(())
     }
@@ -303,6 +334,9 @@ impl Comparison<'_> {
         };
         if number.index == 0 {
             self.equal_elements = 0;
+            self.skips_parts = false;
+        } else if self.skips_parts {
+            return Ok(());
         }
 
         let horizon_ms = || self.clock.wall_ms() + EXPIRING_MS;
@@ -318,7 +352,9 @@ impl Comparison<'_> {
             .expires_at_ms
             .is_some_and(|at_ms| at_ms <= horizon_ms());
         if !is_equal && !has_expired {
-            return Err(difference(key));
+            ensure!(!copy.exists()?, difference(key));
+            self.skips_parts = true;
+            return self.count_missing(key);
         }
         self.equal_keys += u64::from(number.is_last);
         Ok(())

@@ -92,6 +92,17 @@ pub(crate) fn has_hidden_keys(args: Args<'_>) -> bool {
         .is_some_and(|has_hidden_keys| has_hidden_keys(args))
 }
 
+/// Whether a write could leave a wrong value, and not just none, if one of its keys were missing.
+pub(crate) fn builds_on_value(args: Args<'_>) -> bool {
+    if is_among(&["set"], args) {
+        return args
+            .iter()
+            .skip(3)
+            .any(|it| it.eq_ignore_ascii_case(b"keepttl"));
+    }
+    !is_among(&["mset", "del", "unlink", "pexpireat", "persist"], args)
+}
+
 /// The database to which MOVE or COPY writes a key, if the command names one.
 pub(crate) fn destination_db(args: Args<'_>) -> Option<u64> {
     let at = if is_among(&["move"], args) {

@@ -6,6 +6,9 @@
 //! by value*: each later command only marks them, and DUMP fetches their current state. That state
 //! may be ahead of the stream, which does no harm, because no command is replayed on them any more.
 //!
+//! A full target may evict a key on which later commands build. So a replayed request asks whether
+//! its keys exist. One that is missing after an eviction is copied by value, too.
+//!
 //! A large collection goes in parts. If the target loses the earlier ones, as when their slot
 //! moves, the key is copied again: by value, or in another pass over the file.
 
@@ -16,12 +19,14 @@ use anyhow::{Context, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
 use crate::redis::replicaof::commands::{
-    Effect, destination_db, effect_of, has_hidden_keys, is_among, name_of, split_by_key,
+    Effect, builds_on_value, destination_db, effect_of, has_hidden_keys, is_among, name_of,
+    split_by_key,
 };
 use crate::redis::replicaof::keys::{DbKey, FetchedValue, KeyReader};
 use crate::redis::replicaof::target::{ImportTarget, Request};
 use larder_base::rng::Rng;
 use larder_base::slot::SpreadDatabase;
+use larder_base::text::counted;
 use larder_rdb::item::{Item, KeyRecord};
 use larder_rdb::reader::{Batch, is_large_collection, parts_of_key};
 use larder_rdb::skipped::SkippedKeys;
@@ -38,13 +43,19 @@ const FETCHED_MAX: usize = 64;
 const BY_VALUE_MAX: usize = 1 << 22;
 /// Times that a key is copied again because the target has lost its earlier parts.
 const REPETITIONS_MAX: u32 = 3;
-/// Bytes of requests between two looks at the target's evictions.
-const CHECK_BYTES: usize = 256 * 1024;
+/// The first command in the transaction of a replayed request, which counts its existing keys.
+const PROBE: &str = "exists";
 
-/// The target has evicted or refused keys. A new snapshot would not help.
+/// The target has refused keys, or a replica has evicted some. A new snapshot would not help.
 #[derive(Debug, thiserror::Error)]
 #[error("the target is too small: raise its maxmemory or add nodes, then import again")]
 pub(crate) struct TargetTooSmall;
+
+/// Tells the operator of the [evictions](Copier::evictions) during an import.
+pub fn full_target(evictions: u64) -> String {
+    let evicted = counted(evictions, "key");
+    format!("the target is full, and has evicted {evicted}")
+}
 
 /// Copies from one source; see the module.
 pub struct Copier<T> {
@@ -60,10 +71,10 @@ pub struct Copier<T> {
     /// Keys to be fetched, with the source's databases.
     stale: BTreeSet<DbKey>,
     skipped: SkippedKeys,
+    /// The target's count of evicted keys at the last look.
     evicted_keys: u64,
-    unchecked_bytes: usize,
-    /// Whether commands follow the snapshot. These would give wrong results on an evicted key.
-    is_live: bool,
+    /// How many of them it has evicted since the start of the import.
+    evictions: u64,
     /// Tells the parts of this import from those that another one sends for the same key.
     transfer: u32,
     /// Whether the key of the last part was skipped, and so are its other parts.
@@ -91,19 +102,10 @@ impl<T: ImportTarget> Copier<T> {
             hasher: RandomState::new(),
             stale: BTreeSet::new(),
             skipped: SkippedKeys::default(),
-            unchecked_bytes: 0,
-            is_live: true,
+            evictions: 0,
             transfer: Rng::from_entropy().next_u64() as u32,
             skips_parts: false,
             repeated: None,
-        }
-    }
-
-    /// For a snapshot that no commands follow. The target may evict its keys like any others.
-    pub fn for_file(target: T) -> Self {
-        Self {
-            is_live: false,
-            ..Self::new(target, None, true)
         }
     }
 
@@ -286,27 +288,22 @@ impl<T: ImportTarget> Copier<T> {
 
     fn run(&mut self, requests: &[Request]) -> anyhow::Result<Vec<OwnedFrame>> {
         let replies = self.target.run(requests)?;
-        let commands = requests.iter().flat_map(|request| &request.commands);
-        self.unchecked_bytes += commands
-            .map(|command| command.as_args().total_bytes())
-            .sum::<usize>();
-        // A replica serves its keys already, and a short command can make it evict.
-        if self.is_live && self.unchecked_bytes >= CHECK_BYTES || self.target.is_replica() {
-            self.check_evictions()?;
-        }
+        self.check_replica()?;
         Ok(replies)
     }
 
-    /// The number of keys that the target has evicted since the last call.
-    pub fn take_evictions(&mut self) -> u64 {
+    /// The number of keys that the target has evicted since the start of the import.
+    pub fn evictions(&mut self) -> u64 {
         let evicted = self.target.evicted_keys();
-        self.unchecked_bytes = 0;
-        evicted.saturating_sub(std::mem::replace(&mut self.evicted_keys, evicted))
+        let earlier = std::mem::replace(&mut self.evicted_keys, evicted);
+        self.evictions += evicted.saturating_sub(earlier);
+        self.evictions
     }
 
-    /// Fails if the target has evicted a key since the last check.
-    pub fn check_evictions(&mut self) -> anyhow::Result<()> {
-        if self.take_evictions() > 0 {
+    /// Fails if the target is a replica, and has evicted a key. It serves its keys already, and
+    /// stands for a whole copy.
+    pub(crate) fn check_replica(&mut self) -> anyhow::Result<()> {
+        if self.target.is_replica() && self.evictions() > 0 {
             bail!(TargetTooSmall);
         }
         Ok(())
@@ -376,6 +373,7 @@ impl<T: ImportTarget> Copier<T> {
         let target_db = self.target_db(*first_db)?;
         let slot_of = |key: &[u8]| self.target.spread().slot_in(target_db as usize, key);
         let mut slot = None;
+        let mut probe = vec![PROBE.as_bytes()];
         for (db, command) in commands {
             let args = command.as_args();
             let Effect::Keys(keys) = effect_of(args) else {
@@ -389,12 +387,14 @@ impl<T: ImportTarget> Copier<T> {
             if is_cross_slot || is_cross_db || !self.has_current_inputs(target_db, args, &keys) {
                 return None;
             }
+            if builds_on_value(args) && !self.target.is_replica() {
+                probe.extend(keys);
+            }
         }
 
-        let mut commands: Vec<OwnedArgs> = commands
-            .iter()
-            .map(|(_, command)| command.clone())
-            .collect();
+        let probe = (probe.len() > 1).then(|| OwnedArgs::from_slices(&probe));
+        let replayed = commands.iter().map(|(_, command)| command.clone());
+        let mut commands: Vec<OwnedArgs> = probe.into_iter().chain(replayed).collect();
         if commands.len() > 1 {
             commands.insert(0, OwnedArgs::from_slices(&["MULTI"]));
             commands.push(OwnedArgs::from_slices(&["EXEC"]));
@@ -514,13 +514,14 @@ impl<T: ImportTarget> Copier<T> {
     pub fn flush(&mut self, source: &mut KeyReader<'_>) -> anyhow::Result<()> {
         // A replica also evicts in the background, and no command may be replayed on an evicted
         // key.
-        if self.target.is_replica() {
-            self.check_evictions()?;
-        }
+        self.check_replica()?;
         for requests in std::mem::take(&mut self.queue).chunks(PIPELINE_MAX) {
             let replies = self.run(requests)?;
+            let mut has_evicted = None;
             for (request, reply) in requests.iter().zip(&replies) {
-                self.check_replay(request, reply)?;
+                let lacks_key = may_lack_key(request, reply)
+                    && *has_evicted.get_or_insert_with(|| self.evictions() > 0);
+                self.check_replay(request, reply, lacks_key)?;
             }
         }
 
@@ -553,9 +554,14 @@ impl<T: ImportTarget> Copier<T> {
         self.store(&requests, false).map(drop)
     }
 
-    /// Marks the keys of a replayed request if it failed, or if an earlier one with any of its keys
-    /// did.
-    fn check_replay(&mut self, request: &Request, reply: &OwnedFrame) -> anyhow::Result<()> {
+    /// Marks the keys of a replayed request if it failed or `lacks_key`, or if an earlier one with
+    /// any of its keys did.
+    fn check_replay(
+        &mut self,
+        request: &Request,
+        reply: &OwnedFrame,
+        lacks_key: bool,
+    ) -> anyhow::Result<()> {
         let first = request.commands[0].as_args();
         match reply {
             OwnedFrame::Error(text) if text.starts_with("OOM") => bail!(TargetTooSmall),
@@ -575,13 +581,27 @@ impl<T: ImportTarget> Copier<T> {
                 bail!("the source ran SWAPDB after keys were copied by value");
             }
             if let Effect::Keys(keys) = effect_of(args)
-                && (is_error(reply) || !self.has_current_inputs(request.db, args, &keys))
+                && (lacks_key
+                    || is_error(reply)
+                    || !self.has_current_inputs(request.db, args, &keys))
             {
                 self.mark_stale(self.only_db.unwrap_or(request.db), args, &keys);
             }
         }
         Ok(())
     }
+}
+
+/// Whether a replayed request has not found a key on which it builds, or cannot tell.
+fn may_lack_key(request: &Request, reply: &OwnedFrame) -> bool {
+    let mut commands = request.commands.iter().map(OwnedArgs::as_args);
+    let Some(probe) = commands.find(|args| is_among(&[PROBE], *args)) else {
+        return false;
+    };
+
+    let all_found = OwnedFrame::Integer(probe.len() as i64 - 1);
+    commands.any(has_hidden_keys)
+        || !matches!(reply, OwnedFrame::Array(replies) if replies.first() == Some(&all_found))
 }
 
 /// The key of which a batch has a part.

@@ -254,7 +254,7 @@ fn changes_libraries(request: &Request) -> bool {
         .any(|command| command.as_args()[0].eq_ignore_ascii_case(b"function"))
 }
 
-/// Sends a pipeline, and returns the last reply of each request.
+/// Sends a pipeline, and returns the first error of each request, or else its last reply.
 fn exchange(
     link: &mut ServerConnection,
     db: &mut u64,
@@ -274,11 +274,14 @@ fn exchange(
     link.send(&pipeline)?;
     let mut replies = Vec::new();
     for count in counts {
-        let mut last = OwnedFrame::Null;
+        let mut result = OwnedFrame::Null;
         for _ in 0..count {
-            last = link.reply()?;
+            let reply = link.reply()?;
+            if !matches!(result, OwnedFrame::Error(_)) {
+                result = reply;
+            }
         }
-        replies.push(last);
+        replies.push(result);
     }
     Ok(replies)
 }

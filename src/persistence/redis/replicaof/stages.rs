@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 
-use crate::redis::replicaof::copier::{Copier, TargetTooSmall};
+use crate::redis::replicaof::copier::{Copier, TargetTooSmall, full_target};
 use crate::redis::replicaof::keys::KeyReader;
 use crate::redis::replicaof::source::{Refusal, ReplicationLink, StreamPosition};
 use crate::redis::replicaof::stream::{CommandStream, StreamMessage};
@@ -39,7 +39,7 @@ pub struct FollowOptions<'a> {
     pub attempts: u64,
     /// Gets a line for the operator at each stage.
     pub report: &'a dyn Fn(&str),
-    /// Gets the reason why a connection has failed, if another one follows.
+    /// Gets a problem after which the import goes on.
     pub warn: &'a dyn Fn(&str),
 }
 
@@ -98,7 +98,7 @@ pub fn follow<T: ImportTarget>(
     loop {
         let mut steps = RECONNECT_STEPS;
         let reason = match follower.run_connection() {
-            Ok(()) => return follower.copier.check_evictions(),
+            Ok(()) => return follower.copier.check_replica(),
             Err(Failure::Final(reason)) => return Err(reason),
             Err(Failure::Link(reason)) => reason,
             Err(Failure::Outdated(reason)) => {
@@ -226,7 +226,10 @@ impl<T: ImportTarget> Follower<'_, T> {
 
         // It copies the keys again whose parts the target has lost.
         self.copier.flush(&mut self.keys).map_err(Failure::Final)?;
-        self.copier.check_evictions().map_err(Failure::Final)?;
+        let evictions = self.copier.evictions();
+        if evictions > 0 {
+            (self.options.warn)(&full_target(evictions));
+        }
         self.copier.target().end_snapshot();
         Ok(stream_db)
     }
