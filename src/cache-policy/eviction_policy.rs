@@ -6,7 +6,6 @@ pub enum Policy {
     /// Evicts nothing: writes fail instead.
     NoEviction,
     /// The least recently used entry.
-    #[default]
     AllkeysLru,
     /// S3-FIFO over all entries.
     AllkeysLfu,
@@ -19,10 +18,15 @@ pub enum Policy {
     VolatileRandom,
     /// Among a few random entries with an expiration, the one that expires first.
     VolatileTtl,
+    /// The least recently used entry, but no collection or counter without an expiration. Jobs,
+    /// their queues and the counters of their ids are such entries.
+    #[default]
+    VolatileOrStringLru,
 }
 
 impl Policy {
-    /// The policies with their names, in the order in which Redis lists them.
+    /// The policies with their names, in the order in which Redis lists them. The last one is
+    /// Larder's own. Symfony's tagged cache needs a name that begins with `volatile-`.
     pub const ALL: &[(&str, Self)] = &[
         ("volatile-lru", Self::VolatileLru),
         ("volatile-lfu", Self::VolatileLfu),
@@ -32,9 +36,10 @@ impl Policy {
         ("allkeys-lfu", Self::AllkeysLfu),
         ("allkeys-random", Self::AllkeysRandom),
         ("noeviction", Self::NoEviction),
+        ("volatile-or-string-lru", Self::VolatileOrStringLru),
     ];
 
-    /// The name that Redis uses.
+    /// The value of `maxmemory-policy`.
     pub fn name(self) -> &'static str {
         Self::ALL
             .iter()
@@ -72,7 +77,10 @@ impl Policy {
     /// Whether the least recently used entry is the victim.
     #[inline]
     pub fn is_lru(self) -> bool {
-        matches!(self, Self::AllkeysLru | Self::VolatileLru)
+        matches!(
+            self,
+            Self::AllkeysLru | Self::VolatileLru | Self::VolatileOrStringLru
+        )
     }
 
     /// Whether S3-FIFO chooses the victims.

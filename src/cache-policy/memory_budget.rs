@@ -16,15 +16,15 @@ const PROGRAM_BYTES: u64 = 8 << 20;
 const ALLOWANCE_DIVISOR: i64 = 32;
 /// and at least this.
 const ALLOWANCE_MIN_BYTES: i64 = 256 << 10;
-/// Pinned keys, the whole databases of a node, and one request to a single server may each take
-/// this *share* of the limit.
-pub const SHARE_PERCENT: i64 = 50;
+/// One request to a single server may take this *share* of the limit.
+const SHARE_PERCENT: i64 = 50;
 /// In a cluster, one request may take the limit divided by this. Every node must be able to pass it
 /// on, also a full one with three copies for each key of its own.
 const CLUSTER_REQUEST_DIVISOR: i64 = 4;
-/// A node's own *grant* is at least that of the hash slots that it holds divided by this. That is
-/// half of what it owns with the most replicas, so only a node whose slots come or go has fewer.
-pub const LEAST_GRANT_DIVISOR: i64 = 8;
+/// Ages count as equal within one part in this many,
+const AGE_TOLERANCE_DIVISOR: u64 = 8;
+/// and two steps of the access clock. Otherwise the noise among busy primaries would decide.
+const AGE_TOLERANCE_MS: u64 = 200;
 /// Free cells count as available up to the limit divided by this. Beyond that, writers defragment.
 const FREE_CELLS_DIVISOR: i64 = 64;
 /// One part in this many of the allocator's slabs may be free. Defragmentation works this many
@@ -36,7 +36,7 @@ pub const WASTE_MIN_BYTES: u64 = 2 << 20;
 pub const SMALL_WRITE_BYTES: usize = 4096;
 /// Each tick of the timer drains the excess divided by this. More would overshoot, because replicas
 /// follow with a delay.
-const DRAIN_DIVISOR: i64 = 8;
+const DRAIN_DIVISOR: i64 = 4;
 /// Buffers come and go, so the data of a full node dips by up to its allowance divided by this.
 const DIP_DIVISOR: i64 = 8;
 /// A full node refuses new copies for this time, in which the nodes drop their surplus ones. Then
@@ -94,10 +94,8 @@ pub struct Budget {
 /// What the timer knows beyond the ledger.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Situation {
-    /// The [surplus](Budget::surpluses) of this node's own slots.
-    pub own_surplus: i64,
-    /// The sum of all positive surpluses.
-    pub all_surpluses: i64,
+    /// That of this node's own keys.
+    pub own: Liability,
     /// No node is missing, and no slot or copy is moving, so an excess will not go away by itself.
     pub is_settled: bool,
     /// The policy evicts keys.
@@ -116,10 +114,57 @@ pub struct Adjustment {
 /// The data that a node holds for one primary, which may be the node itself.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Holding {
-    pub hash_slots: i64,
-    pub hash_bytes: i64,
-    /// In the whole databases.
-    pub database_bytes: i64,
+    pub bytes: i64,
+    /// The age of the oldest key that the primary may evict; `None` if it has none.
+    pub oldest_age_ms: Option<u64>,
+}
+
+/// What a primary must do about the excess of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Liability {
+    /// It owes `weight` of `all_weights` parts.
+    pub weight: i64,
+    pub all_weights: i64,
+    /// It evicts no younger keys for that.
+    pub spared_age_ms: u64,
+}
+
+impl Liability {
+    /// That of a server that holds only its own keys.
+    pub const WHOLE: Self = Self {
+        weight: 1,
+        all_weights: 1,
+        spared_age_ms: 0,
+    };
+
+    /// The liability for each holding of a node. The primaries with the oldest keys owe its excess,
+    /// each by the size of its holding.
+    pub fn of_all(holdings: &[Holding]) -> Vec<Self> {
+        let of_one = |(index, own): (usize, &Holding)| {
+            let others = holdings.iter().enumerate().filter(|(at, _)| *at != index);
+            let oldest_ms = others
+                .filter_map(|(_, other)| other.oldest_age_ms)
+                .max()
+                .unwrap_or(0);
+            let spared_age_ms =
+                oldest_ms.saturating_sub(oldest_ms / AGE_TOLERANCE_DIVISOR + AGE_TOLERANCE_MS);
+            let owes = own
+                .oldest_age_ms
+                .is_some_and(|age_ms| age_ms >= spared_age_ms);
+            Self {
+                weight: if owes { own.bytes.max(1) } else { 0 },
+                all_weights: 0,
+                spared_age_ms,
+            }
+        };
+
+        let liabilities = Vec::from_iter(holdings.iter().enumerate().map(of_one));
+        let all_weights = liabilities.iter().map(|own| own.weight).sum();
+        liabilities
+            .into_iter()
+            .map(|own| Self { all_weights, ..own })
+            .collect()
+    }
 }
 
 impl Budget {
@@ -187,6 +232,11 @@ impl Budget {
         self.limit / MARGIN_DIVISOR
     }
 
+    /// The size of the keys that may not be evicted from which a refusal of writes is near.
+    pub fn pinned_warning(&self) -> i64 {
+        self.limit - 2 * self.last_eighth()
+    }
+
     /// The free cells that count as available.
     #[inline]
     pub fn free_cells_max(&self) -> i64 {
@@ -236,15 +286,10 @@ impl Budget {
         self.level.max(self.data - added).min(self.data_max())
     }
 
-    /// Whether a client's write may go on although no key can be evicted. Under a policy for all
-    /// keys, the primaries of the copies will make room.
-    pub fn admits_without_victim(&self, wanted: i64, evicts_any_key: bool) -> bool {
-        let lasting = if evicts_any_key {
-            self.data - self.copies
-        } else {
-            self.data
-        };
-        lasting + wanted <= self.limit && self.data + wanted <= self.ceiling()
+    /// Whether a write may go on although this node can evict no key. The primaries will make room
+    /// in the `evictable_copies`.
+    pub fn admits_without_victim(&self, wanted: i64, evictable_copies: i64) -> bool {
+        self.excess() + wanted <= evictable_copies && self.data + wanted <= self.ceiling()
     }
 
     /// The bytes that a write may add under its locks, where it cannot evict. Its transaction or
@@ -291,41 +336,17 @@ impl Budget {
     }
 
     /// Whether the copies would soon be dropped if they grew further. This node may evict
-    /// `evictable`, or nothing by its policy.
-    pub fn is_full_as_replica(&self, evictable: Option<i64>) -> bool {
-        self.excess() > evictable.map_or(0, |evictable| evictable + self.overdraft() / 2)
+    /// `evictable`, or nothing by its policy. The primaries evict with a delay, so only a part of
+    /// the `evictable_copies` counts.
+    pub fn is_full_as_replica(&self, evictable: Option<i64>, evictable_copies: i64) -> bool {
+        let tolerated = self.overdraft() / 2 + evictable_copies.min(self.margin() / 4);
+        self.excess() > evictable.map_or(0, |evictable| evictable + tolerated)
     }
 
-    /// The bytes by which each holding exceeds its *grant*; negative if it is below. Databases get
-    /// what they have, up to their share, and each hash slot gets an equal part of the rest. The
-    /// surpluses add up to the lasting excess, apart from rounding.
-    pub fn surpluses(&self, holdings: &[Holding]) -> Vec<i64> {
-        let sum = |part: fn(&Holding) -> i64| holdings.iter().map(part).sum::<i64>();
-        let slots = sum(|holding| holding.hash_slots);
-        let databases = sum(|holding| holding.database_bytes);
-        let available =
-            sum(|holding| holding.hash_bytes) + databases - (self.excess() - self.leaving);
-        let for_databases = if slots == 0 {
-            available
-        } else {
-            databases.min(self.share())
-        };
-        let surplus = |holding: &Holding| {
-            let grant = portion(for_databases, holding.database_bytes, databases)
-                + portion(available - for_databases, holding.hash_slots, slots);
-            holding.hash_bytes + holding.database_bytes - grant
-        };
-        holdings.iter().map(surplus).collect()
-    }
-
-    /// The part of the lasting excess that a primary with this surplus must free. The positive ones
-    /// add up to `all_surpluses`.
-    pub fn debt(&self, surplus: i64, all_surpluses: i64) -> i64 {
-        portion(
-            (self.excess() - self.leaving).max(0),
-            surplus.max(0),
-            all_surpluses,
-        )
+    /// The part of the lasting excess that a primary must free.
+    pub fn debt(&self, liability: Liability) -> i64 {
+        let excess = (self.excess() - self.leaving).max(0);
+        portion(excess, liability.weight, liability.all_weights)
     }
 
     /// Whether the data has reached the level, apart from a dip.
@@ -347,11 +368,7 @@ impl Budget {
     /// last one.
     pub fn adjust(&self, situation: Situation, pressure: i64) -> Adjustment {
         let level = if pressure == 0 {
-            // A node below its own grant exceeds its limit by the allowance, which the primaries of
-            // its copies then free.
-            let granted = (self.data - situation.own_surplus)
-                .min(self.data.max(self.limit + self.allowance()));
-            self.level.min(self.data).max(self.limit).max(granted)
+            self.level.min(self.data).max(self.limit)
         } else {
             self.level_without_growth()
         };
@@ -361,7 +378,7 @@ impl Budget {
             0
         };
         let own_debt = if situation.is_settled {
-            self.debt(situation.own_surplus, situation.all_surpluses)
+            self.debt(situation.own)
         } else {
             0
         };
@@ -485,7 +502,7 @@ mod tests {
         fn the_timer_drains_exactly_the_excess_once_the_table_is_settled(mut budget in budgets(), is_settled: bool) {
             let before = budget.data;
             for _ in 0..300 {
-                let adjustment = budget.adjust(Situation { own_surplus: budget.excess(), all_surpluses: budget.excess(), is_settled, evicts: true }, 0);
+                let adjustment = budget.adjust(Situation { own: Liability::WHOLE, is_settled, evicts: true }, 0);
                 budget.level = adjustment.level;
                 budget.data -= adjustment.drain;
             }
@@ -505,21 +522,20 @@ mod tests {
         }
 
         #[test]
-        fn the_debts_of_the_primaries_add_up_to_the_excess(
+        fn the_primaries_with_the_oldest_keys_owe_the_whole_excess(
             budget in budgets(),
-            parts in vec((1..5000_i64, 0..100_i64, 0..100_i64), 1..5),
+            parts in vec((0..1_i64 << 30, proptest::option::of(0..5000_u64)), 1..5),
         ) {
-            let holding = |&(hash_slots, hashed, database): &(i64, i64, i64)| Holding {
-                hash_slots,
-                hash_bytes: budget.data * hashed / 800,
-                database_bytes: budget.data * database / 800,
-            };
-            let surpluses = budget.surpluses(&parts.iter().map(holding).collect::<Vec<_>>());
-            let rounding = 2 * parts.len() as i64;
-            prop_assert!((surpluses.iter().sum::<i64>() - budget.excess()).abs() <= rounding);
-            let all = surpluses.iter().map(|surplus| surplus.max(&0)).sum();
-            let debts: i64 = surpluses.iter().map(|surplus| budget.debt(*surplus, all)).sum();
-            prop_assert!((debts - budget.excess().max(0)).abs() <= rounding);
+            let holdings = Vec::from_iter(parts.iter().map(|&(bytes, oldest_age_ms)| Holding { bytes, oldest_age_ms }));
+            let liabilities = Liability::of_all(&holdings);
+            let oldest_ms = parts.iter().filter_map(|part| part.1).max();
+            let debts: i64 = liabilities.iter().map(|liability| budget.debt(*liability)).sum();
+            let excess = oldest_ms.map_or(0, |_| budget.excess().max(0));
+            prop_assert!((debts - excess).abs() <= parts.len() as i64);
+            for (holding, liability) in holdings.iter().zip(liabilities) {
+                let is_young = holding.oldest_age_ms.is_none_or(|age_ms| Some(2 * age_ms + 400) < oldest_ms);
+                prop_assert!(!is_young || liability.weight == 0);
+            }
         }
 
         #[test]

@@ -208,6 +208,7 @@ async fn handle_request(
         // Only a recovery sends this as a call. The leader's broadcast arrives in `notify`.
         RpcRequest::TableUpdate => return recovery::handle_announcement(node, from, payload),
         RpcRequest::GetReport => return reports::answer(node.hub()).await,
+        RpcRequest::GetSavedSlots => RpcResponse::SavedSlots(node.hub().saved_slots()),
         RpcRequest::ShareTable => {
             if !node.tables().receive_payload(payload) {
                 return (RpcResponse::Malformed, Vec::new());

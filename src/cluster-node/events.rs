@@ -1,6 +1,7 @@
 //! Records the events of the cluster as this node sees them: changes of the slot table, losses, and
 //! times without a quorum. The same task exchanges the nodes' key counts and totals.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -228,16 +229,36 @@ fn announce_key_counts(node: &Node, table: &SlotTable, metadata: &mut NodeMetada
         metadata.key_count = hash_slots;
     }
 
-    let announced = std::mem::take(&mut metadata.database_keys);
+    let databases = owned.database_part();
+    let db_of = |slot| table.spread.database_of(slot);
+    let keys = databases
+        .iter()
+        .map(|slot| (db_of(slot), keys_of[db_of(slot)]));
+    announce_by_database(&mut metadata.database_keys, keys);
+    let bytes = databases
+        .iter()
+        .map(|slot| (db_of(slot), node.hub().keyspace.database_bytes(slot)));
+    announce_by_database(&mut metadata.database_bytes, bytes);
+}
+
+/// Replaces a figure of each database, unless the announced one is close to it.
+fn announce_by_database(
+    announced: &mut BTreeMap<usize, u64>,
+    figures: impl Iterator<Item = (usize, u64)>,
+) {
     let in_one_slot = |keys| KeyCount { keys, slots: 1 };
-    for slot in owned.database_part().iter() {
-        let db = table.spread.database_of(slot);
-        let is_close = |keys: &u64| !in_one_slot(keys_of[db]).has_changed_since(in_one_slot(*keys));
-        let keys = announced.get(&db).copied().filter(is_close);
-        metadata
-            .database_keys
-            .insert(db, keys.unwrap_or(keys_of[db]));
-    }
+    let renew = |(db, figure)| {
+        let is_close = |old: &u64| !in_one_slot(figure).has_changed_since(in_one_slot(*old));
+        (
+            db,
+            announced
+                .get(&db)
+                .copied()
+                .filter(is_close)
+                .unwrap_or(figure),
+        )
+    };
+    *announced = figures.map(renew).collect();
 }
 
 /// Logs when this node first serves, or why it does not. Then records each time without a quorum.

@@ -4,7 +4,7 @@
 //! They have no sockets, tasks, clock or randomness. So all nodes reach the same decision from the
 //! same input, and the models and simulations of the tests run the production code.
 //! `src/cluster-node` executes the decisions. `README.md` explains the design and defines the rules
-//! R1 to R19, to which the code refers.
+//! R1 to R20, to which the code refers.
 //!
 //! - [`id`]: ids of nodes and clusters.
 //! - [`bootstrap`]: creation of the first and only cluster by nodes that know their seeds.
@@ -21,6 +21,7 @@
 //!   lead to it.
 //! - [`owner_ages`]: delays the share of a new node until clients know the node.
 //! - [`absences`]: the time for which the leader waits for a member that has stopped or failed.
+//! - [`snapshots`]: the member whose snapshot a slot without any copy starts from.
 //! - [`sickness`]: the members that must step aside, because they are slow or cut off.
 //! - [`health`]: the health status of the cluster, for operators.
 //! - [`node_removal`]: whether a node may drain or stop now, and the keys or the quorum that
@@ -52,4 +53,5 @@ pub mod slot_copy_states;
 pub mod slot_placement;
 pub mod slot_set;
 pub mod slot_table;
+pub mod snapshots;
 pub mod voters;

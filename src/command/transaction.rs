@@ -12,7 +12,6 @@ use std::sync::atomic::Ordering;
 
 use crate::acl;
 use crate::acl::check::{AclRequest, DenialContext};
-use crate::cache::rule_effects;
 use crate::core::context::Cx;
 use crate::core::key_positions;
 use crate::core::registry::Command;
@@ -254,9 +253,6 @@ fn may_add_much(cx: &Cx<'_>, transaction: &Transaction) -> bool {
 /// Evicts keys for a transaction that may use more memory, or rejects it.
 fn check_memory(cx: &mut Cx<'_>, transaction: &Transaction, has_script: bool) -> Result<(), Error> {
     let grows = transaction.has_any(|spec| spec.has(DENYOOM));
-    if grows && cx.data.rules.is_some() {
-        rule_effects::check_transaction(cx.hub, cx.session, transaction)?;
-    }
     let bytes = written_bytes(transaction);
     growth::make_room_for_transaction(cx, bytes)?;
 
@@ -264,7 +260,7 @@ fn check_memory(cx: &mut Cx<'_>, transaction: &Transaction, has_script: bool) ->
     // memory.
     let keyspace = &cx.hub.keyspace;
     cx.worker.has_exec_found_no_room = (grows || has_script)
-        && keyspace.is_full_for(cx.session.db)
+        && keyspace.ledger.is_full()
         && keyspace
             .reclaimer(cx.data.shard_map().any_shard(0))
             .before_write(0)

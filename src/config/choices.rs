@@ -364,7 +364,7 @@ mod tests {
 
     #[test]
     fn policies_have_redis_names() {
-        assert_eq!(EvictionPolicy::default().name(), "allkeys-lru");
+        assert_eq!(EvictionPolicy::default().name(), "volatile-or-string-lru");
         assert!(EvictionPolicy::VolatileTtl.is_volatile());
         assert!(!EvictionPolicy::NoEviction.is_volatile());
     }

@@ -455,7 +455,7 @@ mod tests {
         assert_eq!(
             fs::read_to_string(&path).expect("text"),
             "maxmemory = \"auto\"\nmaxmemory-clients = \"auto\"\n\
-             maxmemory-policy = \"allkeys-lru\"\ncompression = \"auto\"\n"
+             maxmemory-policy = \"volatile-or-string-lru\"\ncompression = \"auto\"\n"
         );
     }
 

@@ -187,8 +187,9 @@ parameters! {
         /// limit, the largest clients are disconnected.
         maxmemory_clients: ClientsLimit = Param::typed("maxmemory-clients", "auto").mutable();
         /// Eviction policy when `maxmemory` is reached. The `lru` policies use the last access,
-        /// the `lfu` policies S3-FIFO.
-        maxmemory_policy: EvictionPolicy = Param::typed("maxmemory-policy", "allkeys-lru").mutable();
+        /// the `lfu` policies S3-FIFO. `volatile-or-string-lru` evicts no collection and no counter
+        /// that lacks a TTL, so it keeps jobs and their queues.
+        maxmemory_policy: EvictionPolicy = Param::typed("maxmemory-policy", "volatile-or-string-lru").mutable();
         /// Whether strings, hashes and lists are compressed in memory, with a dictionary that is
         /// trained on them. `auto` begins near `maxmemory`, and `yes` at once. An RDB file has the
         /// plain bytes, so it can be several times `maxmemory`. As `redis-server`, or with a
@@ -272,7 +273,8 @@ parameters! {
         /// Whether RDB files compress their strings by LZF, as in Redis.
         rdbcompression: bool = Param::typed("rdbcompression", "yes").mutable();
         /// Pairs of seconds and changes: a snapshot is saved when both have been reached since the
-        /// last one. Empty for no periodic snapshots.
+        /// last one. Empty for no periodic snapshots. In a cluster, a slot that has lost its last
+        /// copy starts from its newest snapshot.
         save: SavePoints = Param::typed("save", "").mutable().many();
         /// Whether SIGTERM and SHUTDOWN save a snapshot in `dir`. As in Redis, setting `save` to ""
         /// turns this off, unless this is set, too.
@@ -389,7 +391,8 @@ parameters! {
         cluster_drain_timeout: u64 = Param::integer("cluster-drain-timeout", 0, INT_MAX, "30").mutable();
         /// Time, in seconds, for which the slots of a failed node wait for it if they have no
         /// replica. Their commands fail in that time, and then they start empty. So a shorter pause
-        /// of the node costs no key.
+        /// of the node costs no key. With `cluster-replicas 0`, a node whose port refuses
+        /// connections gets no time. With `save`, any node gets `cluster-restart-grace`.
         cluster_failure_grace: u64 = Param::integer("cluster-failure-grace", 0, 3600, "10").mutable();
         /// The same for a node that restarts with a snapshot. Its copies of other slots are not
         /// replaced in that time either. The time begins again whenever its save or load makes

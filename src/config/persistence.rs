@@ -107,6 +107,8 @@ pub struct SnapshotPaths {
     pub restart: PathBuf,
     /// The RDB file after a restart file has taken its place. No start loads it.
     pub outdated: PathBuf,
+    /// The RDB file that a node has found after a crash, for as long as slots may start from it.
+    pub recovery: PathBuf,
     /// An empty file, made by the single server that may save the restart file.
     pub owner: PathBuf,
 }
@@ -117,6 +119,7 @@ impl SnapshotPaths {
         Self {
             restart: with_suffix(&rdb, ".restart"),
             outdated: with_suffix(&rdb, ".outdated"),
+            recovery: with_suffix(&rdb, ".recovery"),
             owner: with_suffix(&rdb, ".owner"),
             rdb,
         }
@@ -124,6 +127,11 @@ impl SnapshotPaths {
 }
 
 impl Config {
+    /// Whether `save` has a condition, and the snapshots a directory.
+    pub fn keeps_snapshots(&self) -> bool {
+        !self.dir.is_empty() && !self.save.0.is_empty()
+    }
+
     /// `None` without `dir`.
     pub fn snapshot_paths(&self) -> Option<SnapshotPaths> {
         if self.dir.is_empty() {

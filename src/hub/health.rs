@@ -5,7 +5,6 @@ use crate::Hub;
 use crate::cluster::NodeState;
 use larder_cluster_rules::health::{self, Health, HealthStatus, Observations};
 use larder_cluster_rules::node_removal::SPREAD_OVER_ZONES;
-use larder_config::choices::EvictionPolicy;
 
 impl Hub {
     /// The worst problem of this process and of its cluster, if it has one. The caller may hold
@@ -126,12 +125,10 @@ impl Hub {
             ));
         }
 
-        if self.config.load().maxmemory_policy == EvictionPolicy::NoEviction
-            && self.keyspace.ledger.budget().excess() > 0
-        {
+        if self.keyspace.refuses_writes() {
             return degraded(
                 format!("{subject} is full and rejects writes"),
-                "raise maxmemory, delete keys, or choose a maxmemory-policy that evicts",
+                "raise maxmemory, delete keys, or choose a maxmemory-policy that evicts them",
             );
         }
         if self.persistence.status().save.error.is_some() {

@@ -1,14 +1,19 @@
 //! State of this server process.
 
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use tokio::sync::Notify;
+
 use crate::Hub;
-use crate::memory::grants::{Grants, PlannedCopies};
+use crate::memory::debts::{Debts, PlannedCopies, ReportedAge};
 use crate::memory::import_monitor::ImportMonitor;
 use crate::memory::resident::ResidentMemory;
 use larder_base::clock::UnixTime;
-use larder_base::lock::RwLock;
+use larder_base::lock::{Mutex, RwLock};
+use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::snapshots::SavedSlots;
 
 /// Identity of this process, and settings that end with it.
 pub struct ProcessState {
@@ -21,9 +26,14 @@ pub struct ProcessState {
     /// The number of evicted keys at the last check of the memory.
     pub(crate) checked_evictions: AtomicU64,
     pub import_monitor: ImportMonitor,
-    pub(crate) grants: RwLock<Grants>,
+    pub(crate) debts: RwLock<Debts>,
+    pub(crate) oldest_ages: Mutex<BTreeMap<NodeId, ReportedAge>>,
+    /// See [`Hub::next_excess`].
+    pub(crate) excess: Notify,
     /// `None` until the first plan.
     pub(crate) planned_copies: RwLock<Option<PlannedCopies>>,
+    /// See [`Hub::saved_slots`].
+    pub saved_slots: Mutex<Vec<SavedSlots>>,
     /// Disables background work such as expiry, for tests (DEBUG PAUSE-CRON).
     pub background_paused: AtomicBool,
 }
@@ -38,14 +48,26 @@ impl ProcessState {
             resident: ResidentMemory::with_current_baseline(),
             checked_evictions: AtomicU64::new(0),
             import_monitor: Default::default(),
-            grants: RwLock::default(),
+            debts: RwLock::default(),
+            oldest_ages: Mutex::default(),
+            excess: Notify::new(),
             planned_copies: RwLock::default(),
+            saved_slots: Mutex::default(),
             background_paused: AtomicBool::new(false),
         }
     }
 }
 
 impl Hub {
+    /// The snapshots in `dir` from which this node restores slots that have lost their last copy.
+    pub fn saved_slots(&self) -> Vec<SavedSlots> {
+        if self.config.load().keeps_snapshots() {
+            self.process.saved_slots.lock().clone()
+        } else {
+            Vec::new()
+        }
+    }
+
     /// The name of this server for operators: `node-name`, or else the host's name and the port.
     pub fn node_name(&self) -> String {
         self.config

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 
 use crate::dir_owner;
+use crate::node_snapshots;
 use crate::save::{Recipient, SaveOptions, write_snapshot};
 use larder_base::file::{create, remove, sync_directory_of, with_suffix};
 use larder_base::os::{OS, OperatingSystem};
@@ -115,7 +116,7 @@ impl Drop for ReplacingFile {
 
 /// The file that a start loads, which may be missing.
 pub fn current_path(paths: &SnapshotPaths, is_node: bool) -> &Path {
-    // A node loads only the snapshot of its shutdown, so a backup must not hide that one.
+    // A node starts only with the snapshot of its shutdown, so a backup must not hide that one.
     let is_replaced = paths.rdb.exists() && !is_node;
     if paths.restart.exists() && !is_replaced {
         &paths.restart
@@ -203,8 +204,7 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
         }
     }
 
-    // A node never loads an earlier snapshot, so that must not take the room of the one of its
-    // shutdown.
+    // An earlier snapshot of a node must not take the room of the one of its shutdown.
     let result = match result {
         Err(error) if options.node.is_some() && error.kind() == io::ErrorKind::StorageFull => {
             fs::remove_file(&paths.rdb)
@@ -215,6 +215,7 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
         result => result,
     };
 
+    node_snapshots::publish(hub);
     let ended_at = hub.clock.unix_time();
     let shown = path.display();
     let result = result.with_context(|| format!("cannot save the snapshot {shown}"));
@@ -242,6 +243,7 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
     save.succeeded_at = ended_at;
     save.saved_changes = changes;
     save.file_bytes = saved.bytes;
+    save.slots = saved.slots;
     save.successes += 1;
     Ok(())
 }

@@ -12,6 +12,7 @@ use anyhow::Context;
 use tracing::error;
 
 use crate::file::{self, CANCELLED};
+use crate::node_snapshots::SnapshotCare;
 use crate::redis::replicaof::local;
 use crate::redis::serve;
 use crate::save::{Recipient, SaveOptions};
@@ -46,6 +47,7 @@ struct Jobs {
     is_saving: Arc<AtomicBool>,
     replication: Option<(JoinHandle<()>, Arc<PrimaryLink>)>,
     senders: Vec<JoinHandle<()>>,
+    care: SnapshotCare,
 }
 
 impl JobRunner {
@@ -60,6 +62,7 @@ impl JobRunner {
             is_saving: Arc::default(),
             replication: None,
             senders: Vec::new(),
+            care: SnapshotCare::default(),
         };
         let thread = spawn("larder-persist", move || jobs.run())
             .context("cannot start the thread for snapshots")?;
@@ -124,6 +127,7 @@ impl Jobs {
     fn run(mut self) {
         while !self.is_stopping.load(Ordering::Acquire) {
             self.start_save();
+            self.care.end_recovery(&self.hub);
             self.start_senders();
             self.start_replication();
             self.hub
@@ -155,8 +159,8 @@ impl Jobs {
         self.save.is_some() || !primary.is_none_or(is_started)
     }
 
-    /// Whether a FLUSHALL or the conditions of `save` ask for a snapshot.
-    fn needs_snapshot(&self, now: UnixTime) -> bool {
+    /// Whether a FLUSHALL, the conditions of `save` or new slots ask for a snapshot.
+    fn needs_snapshot(&mut self, now: UnixTime) -> bool {
         if self.hub.persistence.has(Restriction::Loading) {
             return false;
         }
@@ -170,8 +174,9 @@ impl Jobs {
             .as_secs();
         let changes = self.hub.stats.changes().saturating_sub(save.saved_changes);
 
-        save.flushes > save.attempted_flushes
-            || !is_resting && self.hub.config.load().save.is_reached(seconds, changes)
+        let is_due = self.hub.config.load().save.is_reached(seconds, changes)
+            || self.care.has_unsaved_slots(&self.hub);
+        save.flushes > save.attempted_flushes || !is_resting && is_due
     }
 
     fn start_save(&mut self) {

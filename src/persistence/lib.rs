@@ -11,6 +11,9 @@
 //! stop       saves the RDB file before a shutdown, which a failure aborts
 //!
 //! file       replaces the snapshot in `dir` without ever harming the last one
+//!
+//! node_snapshots  restores the slots of a cluster that have lost their last copy
+//!
 //! load       loads a snapshot on all cores
 //!
 //! save       walks the keys into an RDB file or stream, at a bounded rate
@@ -25,6 +28,7 @@ pub mod file;
 pub mod jobs;
 mod load;
 pub mod node_field;
+pub mod node_snapshots;
 pub mod redis;
 pub mod restart;
 pub mod save;

@@ -12,11 +12,14 @@ use std::thread;
 use std::time::Duration;
 
 use crate::node_field;
-use crate::save::{JOURNAL_FIELD, KEYS_FIELD, RESTART_HEAD_SECTIONS, TIME_FIELD};
+use crate::save::{JOURNAL_FIELD, KEYS_FIELD, RESTART_HEAD_SECTIONS, SLOTS_FIELD, TIME_FIELD};
 use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
 use larder_base::slot::{SLOT_COUNT, Slot};
 use larder_cluster_rules::saved_node::SavedNode;
+use larder_cluster_rules::slot_set::SlotSet;
+use larder_cluster_rules::snapshots::SavedSlots;
+use larder_command::core::cover::parse_ranges;
 use larder_command::data::access::thresholds;
 use larder_command::import_client::ImportClient;
 use larder_hub::Hub;
@@ -45,6 +48,8 @@ const END_WITHOUT_CHECKSUM: &[u8] = &[opcode::END, 0, 0, 0, 0, 0, 0, 0, 0];
 const STEP_BYTES: usize = 128 * 1024;
 /// A smaller change of the wall clock is no step.
 const CLOCK_STEP_MIN_MS: u64 = 500;
+/// Room for the field of slots, even if each one is a range of its own.
+const SLOTS_FIELD_BYTES_MAX: usize = 128 * 1024;
 /// Time between two lines of progress in the log.
 const LOG_MS: u64 = 5_000;
 
@@ -62,6 +67,15 @@ pub(crate) struct Loaded {
     journals: Vec<(Slot, Journal)>,
 }
 
+/// What a load takes from its file.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope<'a> {
+    RdbFile,
+    RestartFile,
+    /// The keys of an RDB file that belong to these slots of a cluster.
+    Slots(&'a SlotSet),
+}
+
 /// The parts of a file, in order.
 enum Parts<'a> {
     Own(SectionReader<'a>),
@@ -76,6 +90,7 @@ enum Part<'a> {
 /// State that the threads share.
 struct Loader<'a> {
     hub: &'a Hub,
+    scope: Scope<'a>,
     thresholds: Thresholds,
     databases: u64,
     /// The parts, and the number that were taken. `None` after the last.
@@ -100,7 +115,7 @@ struct LoadOrder {
 
 /// Loads a file of `bytes` into the keyspace. A shutdown waits for it, because clients may have
 /// written.
-pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, is_restart_file: bool) -> Loaded {
+pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, scope: Scope<'_>) -> Loaded {
     let clock_offset_ms = wall_offset_ms(hub);
     let config = hub.config.load();
     let parts = match open(file, bytes) {
@@ -124,13 +139,14 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, is_restart_file: boo
     // The dictionaries must come before any key. An RDB file may come from anywhere, so it gets no
     // bytes to the decoder, whatever its contents claim.
     for (name, value) in &head {
-        if is_restart_file && name == DICTIONARY_FIELD.as_bytes() {
+        if matches!(scope, Scope::RestartFile) && name == DICTIONARY_FIELD.as_bytes() {
             dictionaries.add(value, Some(&hub.keyspace));
         }
     }
 
     let loader = Loader {
         hub,
+        scope,
         thresholds: thresholds(&config),
         databases: config.databases,
         parts: Mutex::new(Some((parts, 0))),
@@ -246,6 +262,41 @@ fn read_head(file: &File, bytes: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
         }
     }
     fields
+}
+
+/// The time and the slots that an RDB file of Larder names. It reads only both ends.
+pub(crate) fn saved_slots(file: &File, bytes: u64) -> Option<SavedSlots> {
+    let head = read_head(file, bytes);
+    let (_, time) = head
+        .iter()
+        .find(|(name, _)| name == TIME_FIELD.as_bytes())?;
+
+    // That field is the last item.
+    let end = bytes.checked_sub(section::END_BYTES as u64)?;
+    let mut tail = FileRange {
+        file,
+        start: end.saturating_sub(SLOTS_FIELD_BYTES_MAX as u64),
+        end,
+    };
+    let prefix = [
+        &[opcode::AUX, SLOTS_FIELD.len() as u8],
+        SLOTS_FIELD.as_bytes(),
+    ]
+    .concat();
+    let tail_bytes = tail.first(SLOTS_FIELD_BYTES_MAX).ok()?;
+    tail.start += tail_bytes
+        .windows(prefix.len())
+        .rposition(|it| it == prefix)? as u64;
+
+    let mut batches = FileBatches::new(tail, Format::OWN);
+    let batch = batches.next_batch().ok()??;
+    let (_, Item::Aux(_, ranges)) = batch.items().next()?.ok()? else {
+        return None;
+    };
+    Some(SavedSlots {
+        saved_s: parse_number(time)?,
+        slots: parse_ranges(&ranges)?.to_ranges(),
+    })
 }
 
 fn parse_number(digits: &[u8]) -> Option<u64> {
@@ -388,6 +439,9 @@ impl<'a> Loader<'a> {
         for item in batch.items() {
             match item? {
                 (db, Item::Key(_)) if db >= self.databases => skip(&format!("database {db}"), 1),
+                (db, Item::Key(key))
+                    if let Scope::Slots(slots) = self.scope
+                        && !slots.contains(keyspace.map_of(db as usize).slot_of(&key.name)) => {}
                 (_, Item::Key(key)) if key.meta.has_expired(now_ms) => {
                     counts.expired_keys += 1;
                 }

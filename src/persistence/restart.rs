@@ -16,7 +16,8 @@ use tracing::{info, warn};
 use crate::dir_owner;
 use crate::file::{self, ReplacingFile};
 use crate::jobs::JobRunner;
-use crate::load;
+use crate::load::{self, Scope};
+use crate::node_snapshots;
 use crate::save::{Recipient, SaveOptions};
 use larder_base::file::{create, create_directory, is_missing, open, remove, with_suffix};
 use larder_base::text::{counted, duration, human_memory};
@@ -116,12 +117,8 @@ fn keep_original(path: &Path, opened: Option<&File>) -> io::Result<PathBuf> {
 pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapshot>> {
     if config.dir.is_empty() && !config.save.0.is_empty() {
         warn!("save is ignored, because there is no directory for snapshots; set --dir");
-    } else if config.is_clustered() && !config.save.0.is_empty() {
-        warn!(
-            "save does not protect a cluster against crashes, because a node loads only the snapshot of its shutdown; \
-            its other snapshots are backups for `larder import`"
-        );
     }
+    node_snapshots::publish(hub);
 
     let Some(paths) = config.snapshot_paths() else {
         return Ok(None);
@@ -223,6 +220,17 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
         return Ok(None);
     };
     if hub.cluster.is_enabled() && snapshot.node.is_none() {
+        let config = hub.config.load();
+        let has_slots = load::saved_slots(&snapshot.file, snapshot.bytes).is_some();
+        if let Some(paths) = config.snapshot_paths()
+            && config.keeps_snapshots()
+            && has_slots
+            && !snapshot.is_restart_file
+        {
+            node_snapshots::keep_for_recovery(&paths);
+            return Ok(None);
+        }
+
         let problem = "it is not from a node's shutdown, so its keys may be outdated; `larder import` loads them all the same";
         keep(&snapshot.path, Some(&snapshot.file), problem);
         return Ok(None);
@@ -230,12 +238,12 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
 
     let name = snapshot.path.display();
     info!("loading {name} ({})", human_memory(snapshot.bytes));
-    let loaded = load::load(
-        hub,
-        &snapshot.file,
-        snapshot.bytes,
-        snapshot.is_restart_file,
-    );
+    let scope = if snapshot.is_restart_file {
+        Scope::RestartFile
+    } else {
+        Scope::RdbFile
+    };
+    let loaded = load::load(hub, &snapshot.file, snapshot.bytes, scope);
     let status = hub.persistence.status().load;
     let seconds = hub.clock.unix_time().since(status.started_at).as_secs_f64();
     let evicted = hub.keyspace.removals().evicted;

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::node_field;
-use larder_base::clock::thread_cpu_ns;
+use larder_base::clock::{BootTime, thread_cpu_ns};
 use larder_base::cpu_yield::yield_cpu;
 use larder_base::rng::Rng;
 use larder_base::version;
@@ -128,7 +128,15 @@ pub(crate) fn write_snapshot(
     };
 
     hub.persistence.set(Restriction::Saving, true);
-    let slots = write_keys(hub, &mut writer, &mut records, walk, rdb_version, options);
+    let slots = write_keys(
+        hub,
+        &mut writer,
+        &mut records,
+        walk,
+        recipient == Recipient::Anyone,
+        rdb_version,
+        options,
+    );
     hub.persistence.set(Restriction::Saving, false);
     let slots = slots?;
 
@@ -187,11 +195,15 @@ fn key_count(hub: &Hub, options: SaveOptions<'_>) -> usize {
 }
 
 /// Returns the slots that were saved. A restart file has no `version`.
+///
+/// A client gets no slot of a node without a lease. For the RDB file in `dir`, any earlier lease
+/// suffices, or the last node of an outage would replace its snapshot by an empty one.
 fn write_keys(
     hub: &Hub,
     writer: &mut SnapshotWriter<impl Write>,
     records: &mut RecordBuffer,
     mut walk: SnapshotWalk<'_>,
+    is_file: bool,
     version: Option<RdbVersion>,
     options: SaveOptions<'_>,
 ) -> io::Result<SlotSet> {
@@ -206,7 +218,12 @@ fn write_keys(
     loop {
         let now = hub.clock.unix_time();
         let is_wanted = |slot| {
-            let is_served = || router.serves(slot) && router.is_leased(hub.clock.boot_time());
+            let leased_at = if is_file {
+                BootTime::ZERO
+            } else {
+                hub.clock.boot_time()
+            };
+            let is_served = || router.serves(slot) && router.is_leased(leased_at);
             let is_wanted = options
                 .node
                 .map_or_else(is_served, |(_, wanted)| wanted.contains(slot));

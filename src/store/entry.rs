@@ -67,13 +67,13 @@ pub enum EntryKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Queue {
-    /// The policy does not evict the entry.
+    /// The entry is a copy, which only its primary evicts.
     None = 0,
     /// The queue of new entries under S3-FIFO, and the only one under the other policies.
     Small = 1,
     /// The queue of entries that were accessed again.
     Main = 2,
-    /// The entry has the rule `EVICT no`. This queue has no order, and only counts bytes.
+    /// No node may evict the entry. This queue has no order, and only counts bytes.
     Pinned = 3,
 }
 
@@ -94,6 +94,12 @@ const EXPIRY_NEAR: u8 = 1 << 2;
 const EXPIRY_FAR: u8 = 1 << 3;
 /// 8 bytes: Unix ms.
 const EXPIRY_WIDE: u8 = EXPIRY_MASK;
+
+/// Whether an entry has an expiration.
+#[inline(always)]
+pub(crate) fn has_expiration(cell: &[u8]) -> bool {
+    cell[0] & EXPIRY_MASK != 0
+}
 
 /// Stored size of an expiration.
 #[inline]

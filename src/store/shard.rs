@@ -48,9 +48,8 @@ pub struct Shard {
     pub(super) policy: Policy,
     clock: Arc<SharedClock>,
     pub(super) rules: Option<Arc<RuleSet>>,
-    /// This shard's part of [`Keyspace::pinned_bytes`](super::keyspace::Keyspace::pinned_bytes);
-    /// `None` until a rule pins keys.
-    pub(super) published_pinned_bytes: Option<i64>,
+    /// This shard's part of [`Keyspace::pinned_bytes`](super::keyspace::Keyspace::pinned_bytes).
+    pub(super) published_pinned_bytes: i64,
     pub(super) rng: Rng,
     /// Whether the shard's [report](crate::eviction::reports) is outdated.
     pub(super) needs_report: bool,
@@ -99,7 +98,7 @@ impl Shard {
             policy,
             clock,
             rules: None,
-            published_pinned_bytes: None,
+            published_pinned_bytes: 0,
             rng: Rng::seeded(seed),
             needs_report: false,
             unreported_dbs: 0,

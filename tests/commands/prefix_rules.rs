@@ -364,73 +364,24 @@ fn jitter_shortens_only_the_ttl_of_unconditional_sets() {
     );
 }
 
-const NO_ROOM: &str =
-    "-OOM command not allowed when keys with EVICT no use more than 50% of 'maxmemory'.";
+const NO_ROOM: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
 
 #[test]
-fn keys_that_are_moved_copied_or_queued_count_towards_the_pinned_share() {
-    let rules = [
-        "--prefix-rule",
-        "queue: EVICT no",
-        "--prefix-rule",
-        "\"\" DB 1 EVICT no",
-    ];
-    let server = Server::start(&[&["--maxmemory", "16mb"], &rules[..]].concat());
-    let mut client = server.connect();
-    client.check_all("SETRANGE queue:a 4999999 v => 5000000\nSETRANGE page 4999999 v => 5000000");
-    for request in [
-        "RENAME page queue:b",
-        "COPY page queue:b",
-        "COPY page page DB 1",
-        "MOVE page 1",
-    ] {
-        client.check(request, NO_ROOM);
-    }
-    client.check_all("RENAME queue:a queue:b => OK\nMOVE queue:b 1 => 1\nDEL page => 1");
-
-    let value = "v".repeat(1_000_000);
-    client.check_all("MULTI => OK\nSELECT 1 => QUEUED");
-    for number in 0..4 {
-        assert_eq!(
-            client
-                .cmd(&["SET", &format!("job:{number}"), &value])
-                .to_string(),
-            "QUEUED"
-        );
-    }
-    client.check(
-        "EXEC",
-        &format!(
-            "-EXECABORT Transaction discarded because of: {}",
-            &NO_ROOM[1..]
-        ),
-    );
-}
-
-#[test]
-fn pinned_keys_survive_a_full_cache_and_have_a_bounded_share() {
-    let server = Server::start(&["--maxmemory", "8mb"]);
+fn pinned_keys_survive_a_full_cache_and_may_fill_the_memory() {
+    let server = Server::start(&["--maxmemory", "8mb", "--maxmemory-policy", "allkeys-lru"]);
     let mut client = server.connect();
     let value = "v".repeat(20_000);
     client.check_all("SET queue:old v => OK\nPREFIX SET queue: EVICT no COMPRESS no => OK");
-    client.check("SETRANGE queue:sparse 6000000 v", NO_ROOM);
     let jobs = (0..1000).position(|_| client.cmd(&["RPUSH", "queue:jobs", &value]).is_error());
-    let jobs = jobs.expect("the share is used up");
-    assert!((150..=210).contains(&jobs), "{jobs} jobs");
+    let jobs = jobs.expect("the memory is used up");
+    assert!((300..=420).contains(&jobs), "{jobs} jobs");
     let push = format!("RPUSH queue:jobs {value}");
     client.check(&push, NO_ROOM);
     client.check(&format!("MSET page:0 v queue:new {value}"), NO_ROOM);
     client.check_all(&format!("MULTI => OK\n{push} => {NO_ROOM}"));
     assert!(client.line("EXEC").to_string().starts_with("-EXECABORT"));
-    let script = client.cmd(&[
-        "EVAL",
-        "return redis.call('rpush', KEYS[1], ARGV[1])",
-        "1",
-        "queue:jobs",
-        &value,
-    ]);
-    assert!(script.to_string().starts_with(NO_ROOM), "{script}");
 
+    client.check("LTRIM queue:jobs 0 199", "OK");
     let fill_cache = |client: &mut Client| {
         for number in 0..1000 {
             assert_eq!(
@@ -446,9 +397,7 @@ fn pinned_keys_survive_a_full_cache_and_have_a_bounded_share() {
         }
     };
     fill_cache(&mut client);
-    client.check_all(&format!(
-        "GET queue:old => \"v\"\nLLEN queue:jobs => {jobs}\nLTRIM queue:jobs 0 9 => OK"
-    ));
+    client.check_all("GET queue:old => \"v\"\nLLEN queue:jobs => 200\nLTRIM queue:jobs 0 9 => OK");
     client.check(&push, "11");
 
     client.check_all("PREFIX DEL queue: => 1\nCONFIG SET maxmemory 1 => OK");
@@ -466,7 +415,7 @@ fn a_database_without_eviction_shows_noeviction() {
         "queue: EVICT no",
     ]);
     let mut client = server.connect();
-    for (db, policy) in [(0, "allkeys-lru"), (1, "noeviction")] {
+    for (db, policy) in [(0, "volatile-or-string-lru"), (1, "noeviction")] {
         client.check(&format!("SELECT {db}"), "OK");
         client.check(
             "CONFIG GET maxmemory-policy",

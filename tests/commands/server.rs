@@ -45,7 +45,7 @@ fn config_get_and_config_set() {
         assert_eq!(get(client, "timeout hz nosuch"), ["hz 20", "timeout 0"]);
         assert_eq!(
             get(client, "maxmemory-p*"),
-            ["maxmemory-policy allkeys-lru"]
+            ["maxmemory-policy volatile-or-string-lru"]
         );
         assert!(get(client, "*").len() > 30);
         client.check("CONFIG SET maxmemory 0 hz 10", "OK");

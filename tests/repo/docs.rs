@@ -31,6 +31,7 @@ const NO_PARAMETERS: &[&str] = &[
     "allkeys-lru",
     "volatile-lfu",
     "volatile-lru",
+    "volatile-or-string-lru",
     "volatile-ttl",
     "argv-mem",
     "multi-mem",

@@ -220,12 +220,9 @@ fn commands_on_a_server_work() {
     );
     assert_printed(
         &printed,
-        &["1\nhello\ngreeting\n", "grace\n95\n", "GET: ", "queue:\n"],
+        &["1\nhello\ngreeting\n", "grace\n95\n", "GET: ", "session:\n"],
     );
-    assert_printed(
-        &printed,
-        &["\nstale\n1.08\n", "keys with EVICT no use more than 50%"],
-    );
+    assert_printed(&printed, &["\nstale\n1.08\n", "OOM command not allowed"]);
 }
 
 #[test]

@@ -244,6 +244,8 @@ fn new_sessions_stay_while_half_of_the_memory_turns_over() {
 #[test]
 fn the_counters_of_drupal_outlive_the_pages_that_they_have_invalidated() {
     let (_server, mut client) = long_full_cache(&mut Rng::seeded(1));
+    // The default policy never evicts a counter.
+    client.check("CONFIG SET maxmemory-policy allkeys-lru", "OK");
     publish_and_invalidate(&mut client);
     check_under_flood(&mut client);
 }

@@ -218,7 +218,10 @@ fn the_page_of_an_idle_server_is_complete() {
         .set(&[(b"maxmemory-policy", b"noeviction")])
         .expect("a policy");
     let expected = [
-        ("larder_evicted_keys_total{policy=\"allkeys-lru\"}", 0.0),
+        (
+            "larder_evicted_keys_total{policy=\"volatile-or-string-lru\"}",
+            0.0,
+        ),
         ("larder_evicted_keys_total{policy=\"noeviction\"}", 0.0),
         ("larder_database_keys{db=\"15\"}", 0.0),
         ("larder_connected_clients", 0.0),

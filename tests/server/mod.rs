@@ -8,6 +8,7 @@ mod config;
 mod connections;
 mod console;
 mod console_modes;
+mod default_policy;
 mod error_stats;
 mod events;
 mod first_steps;

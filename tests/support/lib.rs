@@ -29,6 +29,7 @@ pub mod guard_histories;
 pub mod http;
 pub mod huge_keys;
 pub mod invalidated_pages;
+pub mod kept_keys;
 pub mod limits;
 pub mod line;
 pub mod namespaces;

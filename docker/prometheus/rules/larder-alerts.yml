@@ -303,7 +303,7 @@ groups:
 
       - alert: LarderDatabasesLarge
         expr: >-
-          (larder_memory_databases_unevictable_bytes / (larder_memory_max_bytes > 0) > 0.4)
+          (larder_memory_databases_unevictable_bytes / (larder_memory_max_bytes > 0) > 0.75)
           * on (job, instance) group_left (node) instance:larder_node:info
         for: 1m
         labels:
@@ -311,10 +311,27 @@ groups:
         annotations:
           summary: Keys that may not be evicted are about to outgrow the node of their database.
           description: >-
-            On {{ $labels.node }}, such keys of whole databases use {{ $value | humanizePercentage }} of maxmemory. Above
-            half, writes may fail with OOM. More nodes alone will not help, because each database but the spread one
+            On {{ $labels.node }}, such keys of whole databases use {{ $value | humanizePercentage }} of maxmemory. When
+            they fill it, writes fail with OOM. More nodes alone will not help, because each database but the spread one
             lives on one node. See the sizes with CLUSTER DATABASES at their nodes, then empty a queue that has grown,
             move another database away, or raise maxmemory there and at the replicas.
+
+      - alert: LarderPinnedKeysLarge
+        expr: >-
+          (
+            larder_memory_pinned_bytes / (larder_memory_max_bytes > 0) > 0.75
+            unless larder_memory_databases_unevictable_bytes / larder_memory_max_bytes > 0.75
+          )
+          * on (job, instance) group_left (node) instance:larder_node:info
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Keys that are never evicted are about to fill the memory.
+          description: >-
+            On {{ $labels.node }}, they use {{ $value | humanizePercentage }} of maxmemory. When they fill it, writes fail
+            with OOM. `larder status` names the largest ones. Let workers take the jobs, give the keys a TTL, or raise
+            maxmemory. If all keys are a cache, set maxmemory-policy to allkeys-lru.
 
       - alert: LarderMemoryResident
         expr: >-

@@ -3,8 +3,8 @@
 //! - `losses`: keeps the cluster's losses and numbers of keys in `dir`
 //! - `rules`: keeps the cluster's prefix rules in `dir`
 //! - `secret`: checks the secrets of the cluster, and reloads them
-//! - `snapshot`: reports the progress of a node's snapshot, and removes or keeps the file after the
-//!   load
+//! - `snapshot`: reports the progress of a node's snapshot, removes or keeps the file after the
+//!   load, and restores lost slots
 //! - `users`: keeps the cluster's users in `dir`
 
 mod losses;
@@ -219,6 +219,7 @@ pub(crate) fn start(
             if let Some(dir) = dir {
                 tokio::spawn(users::save_changes(Arc::clone(&node), dir.clone()));
                 tokio::spawn(rules::save_changes(Arc::clone(&node)));
+                tokio::spawn(snapshot::restore_lost_slots(Arc::clone(&node)));
                 tokio::spawn(losses::save_changes(Arc::clone(&hub), dir));
             }
             drop(report.send(Ok(())));

@@ -1,11 +1,12 @@
-//! The snapshot of a cluster node: the reports of its progress, and the fate of the file after the
-//! load.
+//! The snapshot of a cluster node: the reports of its progress, the fate of the file after the
+//! load, and the slots that start from it after a crash.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
 
 use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::cluster::{new_runtime, settings};
@@ -17,6 +18,7 @@ use larder_cluster_rules::absences::SnapshotProgress;
 use larder_cluster_rules::saved_node::SavedNode;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_hub::Hub;
+use larder_persistence::node_snapshots;
 use larder_persistence::restart::{LoadedFile, RestoredNode};
 
 /// A thread that tells the other nodes of the progress of a snapshot, until the value is dropped.
@@ -88,6 +90,18 @@ impl ProgressReports {
     }
 }
 
+/// Loads the slots that start from a snapshot, as long as the node runs.
+pub(crate) async fn restore_lost_slots(node: Arc<Node>) {
+    loop {
+        let load = node.ownership().next_snapshot_load().await;
+        let hub = Arc::clone(node.hub());
+        let slots = load.slots.clone();
+        // A panic has been printed, and the slots have the keys until then.
+        let _ = spawn_blocking(move || node_snapshots::restore(&hub, &slots)).await;
+        node.ownership().end_snapshot_load(&load);
+    }
+}
+
 /// A snapshot whose keys are loaded, before the cluster has decided on them.
 pub(crate) struct LoadedSnapshot {
     node: SavedNode,
@@ -142,7 +156,7 @@ impl LoadedSnapshot {
         } else {
             // This thread must go on installing slot tables.
             let handle = self.file.remove();
-            tokio::task::spawn_blocking(move || drop(handle));
+            spawn_blocking(move || drop(handle));
         }
     }
 

@@ -13,6 +13,9 @@ use larder_base::text::{count, counted, size};
 use larder_hub::overview::model::{Check, CompressionEffect, Load, NodeRow, Overview};
 use larder_redis_client::endpoint::ServerTarget;
 
+/// Keys that a status names.
+const LARGEST_KEYS_MAX: usize = 3;
+
 /// Runs `larder status`. The error is one line for the user.
 pub(crate) fn status(target: &ServerTarget, json: bool) -> anyhow::Result<Output> {
     let overview = fetch(target)?;
@@ -38,8 +41,18 @@ pub(crate) fn findings(overview: &Overview) -> String {
     }
     for check in overview.checks.iter().filter(|check| !check.is_ok) {
         text += &line("check", &finding(check));
+        if check.subject == Check::PINNED_KEYS && !overview.largest_keys.is_empty() {
+            text += &line("largest", &largest_keys(overview));
+        }
     }
     text
+}
+
+/// As in `jobs (20 MB, database 1), tags (1 MB, database 0)`.
+fn largest_keys(overview: &Overview) -> String {
+    let keys = overview.largest_keys.iter().take(LARGEST_KEYS_MAX);
+    let texts = keys.map(|it| format!("{} ({}, database {})", it.key, size(it.bytes), it.db));
+    Vec::from_iter(texts).join(", ")
 }
 
 /// The effect of compression, as in `3.4 GB in 1 GB; compression takes 2.5 % of a core`; `None` if

@@ -9,19 +9,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::control::recovery;
+use futures_util::future::join_all;
+
+use crate::control::{databases, recovery};
 use crate::lease::grantor;
 use crate::node::Node;
 use crate::rpc::abridged;
-use crate::rpc::message::RpcRequest;
+use crate::rpc::message::{RpcRequest, RpcResponse};
 use crate::tick::{self, TICK};
 use larder_base::clock::BootTime;
 use larder_cluster_rules::absences::{Absences, Grace};
-use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::id::{NodeId, Occupant};
 use larder_cluster_rules::rebalance;
 use larder_cluster_rules::slot_table::{
-    Member, MembershipState, NewAbsence, Placement, SlotTable, TableChange,
+    Member, MembershipState, NewAbsence, SlotTable, TableChange,
 };
+use larder_cluster_rules::snapshots::{self, SavedSlots};
 use larder_cluster_rules::voters::{self, VoterCandidate};
 use larder_raft::{RaftStatus, ReconfigureOutcome};
 
@@ -30,6 +33,8 @@ const VOTER_CHECK: Duration = Duration::from_millis(500);
 /// Time for which a node may still have clients after it has left: it waits up to 5 s for its
 /// successor as a voter.
 const DEPARTED_INFORMED: Duration = Duration::from_secs(10);
+/// Time in which a member must name its snapshots. The slots that they could restore wait for that.
+const SNAPSHOTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the control loop. It is idle while another node leads.
 pub(crate) async fn run(node: Arc<Node>) {
@@ -81,7 +86,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             // A failover takes two entries. `SetAbsent` changes no owner, but leaves the table
             // unplaced. So `next_change` proposes the `Place` that names the new owners.
             record_failures(&node, &present, &absences).await;
-            if let Some(change) = next_change(&node, &absences) {
+            if let Some(change) = next_change(&node, &absences).await {
                 // Repeated in the next round if it fails.
                 let _ = node.consensus().propose(change).await;
             }
@@ -177,15 +182,11 @@ pub(crate) async fn broadcast_table(node: Arc<Node>) {
 /// Records the absence of the members whose leases have expired.
 async fn record_failures(node: &Node, table: &Arc<SlotTable>, absences: &Absences) {
     let expired = node.lease_grantor.expire(node.rpc(), table).await;
-    let begin = |member: &Member| {
-        absences.begin(
-            member,
-            configured_grace(node),
-            node.run_time(),
-            node.clock().unix_time(),
-        )
+    let begin = async |member: &Member| {
+        let grace = grace_for(node, table, member).await;
+        absences.begin(member, grace, node.run_time(), node.clock().unix_time())
     };
-    let begun: Vec<NewAbsence> = expired.iter().map(begin).collect();
+    let begun: Vec<NewAbsence> = join_all(expired.iter().map(begin)).await;
 
     if !begun.is_empty()
         && matches!(
@@ -203,16 +204,62 @@ async fn record_failures(node: &Node, table: &Arc<SlotTable>, absences: &Absence
     }
 }
 
+/// The waits for a member that has failed, by what it can return with.
+async fn grace_for(node: &Node, table: &SlotTable, member: &Member) -> Grace {
+    let grace = configured_grace(node);
+    let failure_s = if member.has_dir && node.hub().config.load().keeps_snapshots() {
+        grace.with_snapshot_s()
+    } else if table.replicas == 0
+        && node.rpc().pool().identify(member.peer_address).await == Occupant::None
+    {
+        // Its process has ended, and its keys with it.
+        0
+    } else {
+        grace.failure_s
+    };
+    Grace { failure_s, ..grace }
+}
+
 /// The change that the latest table calls for, if any.
-fn next_change(node: &Node, absences: &Absences) -> Option<TableChange> {
+async fn next_change(node: &Node, absences: &Absences) -> Option<TableChange> {
     let table = Arc::clone(&node.consensus().table().borrow());
     if !table.is_placed() {
-        return Some(TableChange::Place(Placement {
-            now: node.clock().unix_time(),
-            ..rebalance::place(&table)
-        }));
+        let mut placement = rebalance::place(&table);
+        if node.hub().config.load().keeps_snapshots()
+            && !snapshots::slots_without_copy(&table).is_empty()
+        {
+            snapshots::assign(
+                &table,
+                &collect_snapshots(node, &table).await,
+                &mut placement,
+            );
+        }
+        placement.now = node.clock().unix_time();
+        return Some(TableChange::Place(placement));
     }
-    absences.ended_wait(&table, configured_grace(node), node.run_time())
+
+    let ended = absences.ended_wait(&table, configured_grace(node), node.run_time());
+    ended.or_else(|| databases::next_relief(node, &table))
+}
+
+/// The snapshots of the members that answer.
+async fn collect_snapshots(node: &Node, table: &SlotTable) -> Vec<(NodeId, SavedSlots)> {
+    let of_member = async |member: &Member| {
+        let saved = if member.id == node.id() {
+            node.hub().saved_slots()
+        } else {
+            match node
+                .rpc()
+                .ask(member.id, &RpcRequest::GetSavedSlots, SNAPSHOTS_TIMEOUT)
+                .await
+            {
+                Ok(RpcResponse::SavedSlots(saved)) => saved,
+                _ => Vec::new(),
+            }
+        };
+        Vec::from_iter(saved.into_iter().map(|saved| (member.id, saved)))
+    };
+    join_all(table.present().map(of_member)).await.concat()
 }
 
 /// The members as candidates for a vote. A member is eligible if it is active, reachable and able

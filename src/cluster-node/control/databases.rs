@@ -1,13 +1,14 @@
-//! Proposes the place of a database: at its first use, and for `CLUSTER MOVE-DATABASE`.
+//! Proposes the place of a database: at its first use, for `CLUSTER MOVE-DATABASE`, and after a
+//! join.
 
 use std::sync::Arc;
 
 use crate::node::Node;
 use crate::table_client::SubmitError;
 use larder_base::slot::Slot;
-use larder_cluster_rules::databases::first_placement;
+use larder_cluster_rules::databases::{first_placement, relief};
 use larder_cluster_rules::id::NodeId;
-use larder_cluster_rules::slot_table::{ChangeError, TableChange};
+use larder_cluster_rules::slot_table::{ChangeError, Member, SlotRange, SlotTable, TableChange};
 use larder_hub::cluster::AdminError;
 
 /// Proposals for one database. Each of the other databases, or a change of the members, may make
@@ -38,6 +39,22 @@ pub(crate) async fn move_to(node: &Node, slot: Slot, to: NodeId) -> Result<(), A
         node.tables().wait_for_version(version).await;
     }
     Ok(())
+}
+
+/// The leader's next move of a database to a node that has joined, by the announced sizes.
+pub(super) fn next_relief(node: &Node, table: &SlotTable) -> Option<TableChange> {
+    let view = node.gossip().view().borrow().clone();
+    let metadata_of = |member: &Member| Some(&view.peers.get(&member.id)?.metadata);
+    let bytes_of = |range: &SlotRange| {
+        let db = table.spread.database_of(Slot::new(range.start)?);
+        metadata_of(table.owner(range.start)?)?
+            .database_bytes
+            .get(&db)
+            .copied()
+    };
+    // A member that has not announced its memory yet counts as one without room.
+    let limit_of = |member: &Member| metadata_of(member).map_or(1, |it| it.memory.limit_bytes);
+    relief::next_move(table, bytes_of, limit_of)
 }
 
 /// Places a database unless it has been used. After a success, this node's table lists it.

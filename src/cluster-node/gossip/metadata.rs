@@ -54,6 +54,8 @@ pub struct NodeMetadata {
     pub key_count: KeyCount,
     /// The same for the whole databases that the node owns, by their numbers.
     pub database_keys: BTreeMap<usize, u64>,
+    /// The memory of these databases, by which the leader relieves crowded nodes.
+    pub database_bytes: BTreeMap<usize, u64>,
     /// The node's part of what INFO shows at a gateway.
     pub totals: NodeTotals,
     /// The counters of the whole cluster, as far as the node knows them.
@@ -125,13 +127,8 @@ impl NodeMetadata {
                 join(&[self.memory.used_bytes, self.memory.limit_bytes]),
             ),
             text("keys", join(&[self.key_count.keys, self.key_count.slots])),
-            text(
-                "dbkeys",
-                self.database_keys
-                    .iter()
-                    .map(|(db, keys)| format!("{db}:{keys};"))
-                    .collect(),
-            ),
+            text("dbkeys", join_by_database(&self.database_keys)),
+            text("dbsizes", join_by_database(&self.database_bytes)),
             text("bytes", join(&self.totals.memory)),
             // The node's own counters must arrive before the total that includes them.
             text("counts", join(&self.totals.counters)),
@@ -230,13 +227,8 @@ impl NodeMetadata {
             }
             "step" => self.clock_step = Some(value.parse().ok()?),
             "keys" => [self.key_count.keys, self.key_count.slots] = split(value)?,
-            "dbkeys" => {
-                for count in value.split_terminator(';') {
-                    let (db, keys) = count.split_once(':')?;
-                    self.database_keys
-                        .insert(db.parse().ok()?, keys.parse().ok()?);
-                }
-            }
+            "dbkeys" => self.database_keys = split_by_database(value)?,
+            "dbsizes" => self.database_bytes = split_by_database(value)?,
             "memory" => [self.memory.used_bytes, self.memory.limit_bytes] = split(value)?,
             "bytes" => self.totals.memory = split(value)?,
             "counts" => self.totals.counters = split(value)?,
@@ -284,6 +276,21 @@ impl PeerMetadata {
         let ip = self.metadata.client_ip.unwrap_or(self.peer_addr.ip());
         SocketAddr::new(ip, self.metadata.client_port)
     }
+}
+
+fn join_by_database(numbers: &BTreeMap<usize, u64>) -> String {
+    numbers
+        .iter()
+        .map(|(db, number)| format!("{db}:{number};"))
+        .collect()
+}
+
+fn split_by_database(text: &str) -> Option<BTreeMap<usize, u64>> {
+    let parse = |item: &str| {
+        let (db, number) = item.split_once(':')?;
+        Some((db.parse().ok()?, number.parse().ok()?))
+    };
+    text.split_terminator(';').map(parse).collect()
 }
 
 #[cfg(test)]
@@ -336,6 +343,7 @@ mod tests {
             },
             key_count: KeyCount { keys: 9, slots: 4 },
             database_keys: [(1, 70), (15, 0)].into(),
+            database_bytes: [(1, 9000), (15, 0)].into(),
             totals: NodeTotals {
                 counters: [u64::MAX; 5],
                 memory: [1, 2, 3, 4, 5],

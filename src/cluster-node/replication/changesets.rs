@@ -44,6 +44,8 @@ pub struct MessageHeader {
     /// The dictionary of the stored bytes in this message. The replica has named it in an
     /// acknowledgement. It changes only between atomic batches.
     pub dictionary: Option<DictionaryName>,
+    /// The age of the oldest key that the primary may evict in the shards of the replica's slots.
+    pub oldest_age_ms: Option<u64>,
 }
 
 /// A replica's response to all messages of a stream until now.
@@ -61,6 +63,8 @@ pub struct Acknowledgement {
     pub first_missing: u64,
     /// Bytes that the replica asks its primaries to free.
     pub pressure_bytes: u64,
+    /// The primary evicts no younger keys for that.
+    pub spared_age_ms: u64,
     /// The replica has no room for further data.
     pub is_full: bool,
     /// The replica refuses all further messages of this stream.

@@ -15,6 +15,7 @@ use larder_cluster_rules::bootstrap;
 use larder_cluster_rules::id::{NodeId, NodeProcess};
 use larder_cluster_rules::sickness::{Finding, Measurement};
 use larder_cluster_rules::slot_table::{ChangeResult, FullVersion, TableChange, TableVersion};
+use larder_cluster_rules::snapshots::SavedSlots;
 use larder_hub::pubsub::forward::Scope;
 use larder_store::compression::DictionaryName;
 use larder_store::replication::incoming::LostKey;
@@ -190,6 +191,8 @@ pub enum RpcRequest {
     GetAlive { within_ns: u64 },
     /// The sender's dictionary for compression, in the payload. The receiver may take it.
     OfferDictionary,
+    /// The leader asks which slots the receiver could restore from its snapshots.
+    GetSavedSlots,
 }
 
 impl RpcRequest {
@@ -202,6 +205,7 @@ impl RpcRequest {
                 | Self::Propose(_)
                 | Self::RelayProposal(_)
                 | Self::GetVoters
+                | Self::GetSavedSlots
                 | Self::GetAlive { .. }
                 | Self::Probe { .. }
                 | Self::ReportPaths(_)
@@ -297,6 +301,7 @@ pub enum RpcResponse {
     CopyPrepared {
         dictionary: Option<DictionaryName>,
     },
+    SavedSlots(Vec<SavedSlots>),
 }
 
 /// Encodes a message from its header and payload.

@@ -6,6 +6,7 @@
 //! - `claim`: lets the replication threads change copies while the slot table changes
 //! - `pause`: the pause of slots during a hand-over
 //! - `restore`: stops serving for a snapshot, and restores the state of the slots from it
+//! - `snapshot_loads`: the slots that start from a snapshot, because they have lost their last copy
 //! - `progress`: tells the other nodes that this one still saves or loads its snapshot
 //! - `client_notices`: notifies clients of slots that this node has lost
 
@@ -18,3 +19,4 @@ pub mod pause;
 pub mod progress;
 pub(crate) mod replica_slots;
 mod restore;
+pub mod snapshot_loads;

@@ -65,6 +65,7 @@ pub struct SlotOwnership {
     /// generation is never extended after its end.
     newest: watch::Sender<Arc<SlotTable>>,
     pub(super) has_dirty_slots: Notify,
+    pub(super) wants_snapshot: Notify,
     /// See [`Self::subscribe_to_changes`].
     pub(super) changes: watch::Sender<()>,
     loss_notifier: Arc<SlotLossNotifier>,
@@ -95,6 +96,7 @@ pub(super) struct OwnershipState {
     /// The incarnation whose snapshot this process has restored, until a table lists this process.
     pub(super) predecessor: Option<u64>,
     pub(super) eviction_delay: EvictionDelay,
+    pub(super) loads: SnapshotLoads,
 }
 
 impl OwnershipState {
@@ -103,6 +105,16 @@ impl OwnershipState {
             .filter(|slot| self.epochs[usize::from(slot.number())] != TableVersion::NONE)
             .collect()
     }
+}
+
+/// The slots that [start from a snapshot](super::snapshot_loads), by their progress.
+#[derive(Default)]
+pub(super) struct SnapshotLoads {
+    pub(super) wanted: SlotSet,
+    /// No other keys may enter these, whoever owns them meanwhile.
+    pub(super) running: SlotSet,
+    /// These are about to be taken over.
+    pub(super) done: SlotSet,
 }
 
 /// Slots that arrived with in-sync replicas, and whose log has not begun.
@@ -130,6 +142,7 @@ impl SlotOwnership {
             withheld: SlotSet::default(),
             predecessor: None,
             eviction_delay: EvictionDelay::default(),
+            loads: SnapshotLoads::default(),
         };
         Self {
             hub,
@@ -140,6 +153,7 @@ impl SlotOwnership {
             table: watch::Sender::new(Arc::default()),
             newest: watch::Sender::new(Arc::default()),
             has_dirty_slots: Notify::new(),
+            wants_snapshot: Notify::new(),
             changes: watch::Sender::new(()),
             loss_notifier: Arc::default(),
             stopped: watch::Sender::new(None),
@@ -276,7 +290,6 @@ impl SlotOwnership {
         // Commands in the lost slots must end before the new view redirects clients to the next
         // owner.
         self.stop_serving(&lost);
-        self.publish_served_slots();
         // The next owner may lack writes whose replies are still held, so these replies must never
         // be sent.
         if !lost.is_subset(&state.replicated) {
@@ -353,14 +366,6 @@ impl SlotOwnership {
     /// Serves the slots that [`Self::acquire`] returns.
     pub(super) fn serve_acquired(&self, state: &mut OwnershipState) {
         self.hub.cluster.router.serve(&self.acquire(state));
-        self.publish_served_slots();
-    }
-
-    /// Tells the ledger in how many hash slots this node can evict. The caller must hold the lock
-    /// of the state.
-    fn publish_served_slots(&self) {
-        let served = self.hub.cluster.router.served().hash_part();
-        self.hub.keyspace.ledger.set_served_slots(served.len());
     }
 
     /// Takes over slots whose keys are in place: empty ones, and those of which this node has a
@@ -372,7 +377,15 @@ impl SlotOwnership {
 
         let view = Arc::clone(&state.view);
         let mut ready = SlotSet::default();
-        let busy = state.dirty.union(&self.claims.read(&state.copies));
+        let busy = state
+            .dirty
+            .union(&self.claims.read(&state.copies))
+            .union(&state.loads.running);
+        let saved = self
+            .saved_slots()
+            .without(&state.loads.done)
+            .without(&state.loads.running);
+        state.loads.wanted = SlotSet::default();
 
         // The withheld slots are determined again below. Those that have another owner now were
         // given back.
@@ -407,6 +420,11 @@ impl SlotOwnership {
                         continue;
                     }
 
+                    if (lacks_copy || has_keys && range.has_lost_keys) && saved.contains(slot) {
+                        state.loads.wanted.insert(slot);
+                        continue;
+                    }
+
                     // Stale keys must be purged first, and a claim may be in the middle of an
                     // atomic batch. The end of either calls this function again.
                     if busy.contains(slot) {
@@ -417,6 +435,10 @@ impl SlotOwnership {
                     ready.insert(slot);
                 }
             }
+        }
+
+        if !state.loads.wanted.is_empty() {
+            self.wants_snapshot.notify_one();
         }
 
         self.apply(
@@ -562,7 +584,6 @@ impl SlotOwnership {
         state.paused = state.paused.union(slots);
         self.hub.cluster.router.set_has_paused_slots(true);
         self.stop_serving(slots);
-        self.publish_served_slots();
         // An eviction is a change, too, and the next owner must have all changes.
         self.suspend_eviction(slots, true);
         true

@@ -179,7 +179,9 @@ impl SlotOwnership {
             .states
             .slots(|copy| copy == LocalCopy::Arriving)
             .union(&state.unlogged.all)
-            .union(&state.withheld);
+            .union(&state.withheld)
+            .union(&state.loads.wanted)
+            .union(&state.loads.running);
         router.set_arriving(&arriving, true);
         router.set_arriving(&SlotSet::all().without(&arriving), false);
     }
@@ -323,7 +325,8 @@ impl SlotOwnership {
         // An in-sync copy may take over at any moment, so a new copy must not replace it.
         let busy = table
             .in_sync_slots(self.process.id)
-            .union(&self.claims.read(&state.copies));
+            .union(&self.claims.read(&state.copies))
+            .union(&state.loads.running);
         if primary == self.process.id
             || self.hub.cluster.router.is_stopped()
             || !slots.is_subset(&table.owned_slots(primary).without(&busy))

@@ -40,12 +40,18 @@ impl SlotOwnership {
             .without(&owned);
         let others = copies.states.slots(LocalCopy::is_stored).without(&owned);
         let slots = state.taken_over().union(&others);
+        let unloaded = state
+            .loads
+            .wanted
+            .union(&state.loads.running)
+            .intersection(&owned);
+        let missing = state.withheld.union(&unloaded);
         let node = SavedNode {
             id: self.process.id,
             incarnation: state.predecessor.unwrap_or(self.process.incarnation),
             table: (*table).clone(),
             complete: complete.union(&self.replicated_slots(&state)).to_ranges(),
-            outdated: others.without(&complete).union(&state.withheld).to_ranges(),
+            outdated: others.without(&complete).union(&missing).to_ranges(),
         };
 
         state.copies = Copies::default();

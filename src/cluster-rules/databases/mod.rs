@@ -3,14 +3,15 @@
 //!
 //! - At its first use, a database goes to the member with the fewest databases. So it does when its
 //!   owner drains.
-//! - It stays there when other nodes join. After a failover it stays with the new owner, and after
-//!   a restart it returns.
+//! - It stays there when other nodes join, unless its nodes need [`relief`]. After a failover it
+//!   stays with the new owner, and after a restart it returns.
 //! - Its replicas go to other zones, and to the members with the fewest copies of databases. They
 //!   stay there, too.
 //!
 //! [`load`] lowers the share of hash slots of a node with large databases.
 
 pub mod load;
+pub mod relief;
 
 use std::cmp::Reverse;
 

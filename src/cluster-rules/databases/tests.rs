@@ -3,7 +3,7 @@
 use larder_base::slot::SpreadDatabase;
 use std::collections::BTreeSet;
 
-use super::first_placement;
+use super::{first_placement, relief};
 use crate::generation::Generation;
 use crate::health::{HealthStatus, Observations, assess};
 use crate::id::NodeId;
@@ -267,4 +267,25 @@ fn an_operator_moves_a_database_to_a_node_that_accepts_slots() {
         ),
         (3, 1, 1)
     );
+}
+
+#[test]
+fn a_join_relieves_only_crowded_nodes_and_comes_to_rest() {
+    for (bytes, expected_moves) in [(10, 0), (20, 2)] {
+        let mut table = with_databases(replicated(3, 1), &[1, 2, 3, 4, 5]);
+        let next = |table: &SlotTable| relief::next_move(table, |_| Some(bytes), |_| 100);
+        assert_eq!(next(&table), None);
+
+        commit(&mut table, &TableChange::Join(member(3)));
+        settle(&mut table);
+        let mut moves = 0;
+        while let Some(change) = next(&table) {
+            commit(&mut table, &change);
+            settle(&mut table);
+            moves += 1;
+        }
+
+        assert_eq!(moves, expected_moves);
+        assert_eq!((1..=5).filter(|db| owner(&table, *db) == 3).count(), moves);
+    }
 }

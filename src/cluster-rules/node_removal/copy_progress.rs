@@ -59,12 +59,12 @@ impl CopyProgress {
     }
 
     /// The time that the remaining hash slots take at the rate so far. `None` without a rate, if
-    /// that time has passed without progress, and while the copies wait.
+    /// that time has passed without progress, and while the copies lack room.
     ///
     /// It does not count down between two tables, because each change of the health status makes
     /// the nodes collect a new overview.
     pub fn time_left(&self, now: UnixTime) -> Option<Duration> {
-        let copied = self.copied().filter(|_| !self.is_waiting(now))?;
+        let copied = self.copied().filter(|_| !self.lacks_room)?;
         let elapsed_ms = millis(self.changed_at.since(self.started_at?));
         let left_ms = elapsed_ms.saturating_mul(self.total - copied) / copied;
         let left = Duration::from_secs(left_ms.div_ceil(1_000));

@@ -90,13 +90,15 @@ pub struct NodeSize {
 
 impl Situation<'_> {
     /// The data that will not fit into the other nodes if a member drains, together with those that
-    /// drain already.
+    /// drain already. It includes the replicas that these nodes must then make.
     pub fn shortfall(&self, leaving: NodeId) -> Option<Shortfall> {
         self.table
             .member(leaving)
             .filter(|member| self.is_up(member))?;
         let leaves =
             |member: &&Member| member.id == leaving || member.state == MembershipState::Draining;
+        let targets = Vec::from_iter(self.drain_targets(leaving));
+        let keeps_all_replicas = targets.len() > usize::from(self.table.replicas);
         let mut copied = NodeMemory::default();
         let mut keys = 0u64;
         for member in self
@@ -107,16 +109,19 @@ impl Situation<'_> {
             .filter(|member| self.is_up(member))
         {
             let NodeSize { memory, key_count } = self.size_of(member);
-            // Only the slots without a replica are copied.
             let slots = SlotCounts::of(self.table, member.id);
             let part = |whole: u64, of: u64| {
+                if keeps_all_replicas {
+                    return whole;
+                }
+                // Each node that stays has a copy already, except of the slots without a replica.
                 (u128::from(whole) * u128::from(slots.unreplicated) / u128::from(of.max(1))) as u64
             };
             let bytes = part(memory.used_bytes, slots.owned + slots.copied);
             copied.used_bytes = copied.used_bytes.saturating_add(bytes);
             keys = keys.saturating_add(part(key_count.keys, slots.owned));
         }
-        Shortfall::forecast(copied, keys, &Vec::from_iter(self.drain_targets(leaving)))
+        Shortfall::forecast(copied, keys, &targets)
     }
 
     /// Whether the missing replicas need more than the free memory of the nodes that could take

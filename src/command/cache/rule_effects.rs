@@ -1,5 +1,4 @@
-//! The effects of the prefix rules on writes: `JITTER`, `TTL`, `MAXTTL`, and the share of the keys
-//! with `EVICT no`.
+//! The effects of the prefix rules on writes: `JITTER`, `TTL`, `MAXTTL` and `EVICT`.
 //!
 //! `TTL` and `MAXTTL` correct the keys of a write after its handler, under the same locks. So they
 //! hold for every command, and replicas get the result. Only the handlers know which writes are
@@ -10,12 +9,10 @@
 use crate::core::context::Cx;
 use crate::core::key_positions;
 use crate::core::registry::Command;
-use crate::core::session::{Session, Transaction};
+use crate::core::session::Session;
+use crate::core::spec::CommandGroup;
 use crate::core::spec::flags::DENYOOM;
-use crate::core::spec::handling::GatewayRule;
 use crate::core::spec::key_spec::{OW, RW};
-use larder_base::num::parse_i64;
-use larder_cache_policy::memory_budget::SHARE_PERCENT;
 use larder_config::Config;
 use larder_config::choices::EvictionPolicy;
 use larder_hub::Hub;
@@ -140,97 +137,26 @@ pub(crate) fn jittered(cx: &mut Cx<'_>, key: &[u8], expiry: ExpiryUpdate) -> Exp
     ExpiryUpdate::At(cx.now_ms + ttl_ms - cx.worker.rng.below(jitter_max_ms + 1))
 }
 
-/// Rejects a command for which the keys with `EVICT no` have no room, if it writes one of them in
-/// the database `db`.
-///
-/// # Errors
-/// `OOM`.
-#[cold]
-pub(crate) fn reject_pinned_keys(
-    hub: &Hub,
-    session: &Session,
-    db: usize,
-    command: &Command,
-    args: Args<'_>,
-) -> Result<(), Error> {
-    let mut result = Ok(());
-    // The handler rejects malformed keys.
-    let _ = key_positions::for_each_key(command.spec, args, |at, flags| {
-        if flags & (RW | OW) != 0 && result.is_ok() {
-            result = reject_if_pinned(hub, session, db, &args[at]);
-        }
-    });
-    result
-}
-
-/// As [`reject_pinned_keys`], for one key.
-///
-/// # Errors
-/// `OOM`.
-pub(crate) fn reject_if_pinned(
-    hub: &Hub,
-    session: &Session,
-    db: usize,
-    key: &[u8],
-) -> Result<(), Error> {
-    if is_import(session) || !is_pinned(hub, db, key) {
-        return Ok(());
-    }
-    Err(Error::Custom(format!(
-        "OOM command not allowed when keys with EVICT no use more than {SHARE_PERCENT}% of 'maxmemory'."
-    )))
-}
-
-/// Checks that the keys with `EVICT no` have room for all that a transaction writes to them. Each
-/// command was checked alone when it was queued.
-///
-/// # Errors
-/// `OOM`.
-pub(crate) fn check_transaction(
-    hub: &Hub,
-    session: &Session,
-    transaction: &Transaction,
-) -> Result<(), Error> {
-    let all_bytes = transaction
-        .queue
-        .iter()
-        .map(|(_, args)| args.as_args().total_bytes())
-        .sum();
-    if !hub.keyspace.exceeds_pinned_share(all_bytes) {
-        return Ok(());
-    }
-    let mut db = session.db;
-    let mut pinned_bytes = 0;
-    for (command, args) in &transaction.queue {
-        let args = args.as_args();
-        if command.spec.gateway == GatewayRule::Select {
-            db = parse_i64(&args[1])
-                .and_then(|number| usize::try_from(number).ok())
-                .unwrap_or(db);
-        } else if command.spec.has(DENYOOM)
-            && let Err(error) = reject_pinned_keys(hub, session, db, command, args)
-        {
-            pinned_bytes += args.total_bytes();
-            if hub.keyspace.exceeds_pinned_share(pinned_bytes) {
-                return Err(error);
-            }
-        }
-    }
-    Ok(())
-}
-
 /// Whether a key has the rule `EVICT no`.
-pub(crate) fn is_pinned(hub: &Hub, db: usize, key: &[u8]) -> bool {
+fn is_pinned(hub: &Hub, db: usize, key: &[u8]) -> bool {
     hub.rules
         .load()
         .find(db, key)
         .is_some_and(|rule| rule.options.is_pinned)
 }
 
-/// Whether the policy and the rules allow the eviction of a key, with or without a TTL.
-pub(crate) fn may_evict(hub: &Hub, config: &Config, db: usize, key: &[u8]) -> bool {
+/// Whether the policy and the rules allow the eviction of a key that a command of this group has
+/// written, with or without a TTL. Counters are too small to matter.
+pub(crate) fn may_evict(
+    hub: &Hub,
+    config: &Config,
+    group: CommandGroup,
+    db: usize,
+    key: &[u8],
+) -> bool {
     let policy = config.maxmemory_policy;
-    policy != EvictionPolicy::NoEviction && !policy.is_volatile() && !is_pinned(hub, db, key)
+    let is_string = policy == EvictionPolicy::VolatileOrStringLru && group == CommandGroup::String;
+    (policy.is_allkeys() || is_string) && !is_pinned(hub, db, key)
 }
 
 /// The value of `maxmemory-policy` for a connection: `noeviction` if its database has `EVICT no`

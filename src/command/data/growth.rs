@@ -9,7 +9,6 @@
 //! The ledger learns of a write when its shards are unlocked. Large writes on several workers would
 //! all take the same room meanwhile, so each of them first [claims](claim) its memory.
 
-use crate::cache::rule_effects;
 use crate::core::context::{Cx, Growth};
 use crate::core::registry::Command;
 use crate::core::spec::CommandGroup;
@@ -117,15 +116,6 @@ pub(crate) fn element_bytes(command: &Command, args: Args<'_>) -> usize {
     }
 }
 
-/// Checks that a key of the database `db` may grow by `bytes`.
-///
-/// # Errors
-/// `OOM`, which names the limit.
-pub(crate) fn check(cx: &mut Cx<'_>, db: usize, key: &[u8], bytes: usize) -> Result<(), Error> {
-    check_pinned(cx, db, key, bytes)?;
-    take_room(cx, bytes)
-}
-
 /// As [`check`], for a value that replaces the entry `found` of the session's database.
 ///
 /// # Errors
@@ -137,13 +127,7 @@ pub(crate) fn check_value(
     value: &Value,
 ) -> Result<(), Error> {
     let replaced_bytes = found.map_or(0, |found| cx.data.db(key).entry_bytes(found));
-    let db = cx.session.db;
-    check(
-        cx,
-        db,
-        key.bytes,
-        value.heap_bytes().saturating_sub(replaced_bytes),
-    )
+    check(cx, value.heap_bytes().saturating_sub(replaced_bytes))
 }
 
 /// Checks an edit that may add `bytes` by the expansion of a compressed hash. It cannot always be
@@ -156,7 +140,7 @@ pub(crate) fn check_expansion(cx: &Cx<'_>, bytes: usize) -> Result<(), Error> {
     let keyspace = &cx.hub.keyspace;
     // HDEL runs in a full memory, so its allowance alone would have no end.
     let is_full = bytes > room_bytes(cx)
-        || keyspace.ledger.budget().is_above_ceiling() && !keyspace.evicts_any_key();
+        || keyspace.ledger.budget().is_above_ceiling() && !keyspace.has_keys_to_spare();
     // A refusal would lose a write of the primary.
     if is_full && !cx.session.is_internal() {
         Err(Error::OutOfMemory)
@@ -171,8 +155,7 @@ pub(crate) fn settle_expansion(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) {
     let keyspace = &cx.hub.keyspace;
     let budget = keyspace.ledger.budget();
     let all_bytes = bytes + earlier_bytes(cx).unwrap_or(0);
-    let has_room = budget.excess() + (all_bytes as i64) < budget.overdraft() / 2
-        && !keyspace.fills_pinned_share(all_bytes);
+    let has_room = budget.excess() + (all_bytes as i64) < budget.overdraft() / 2;
     if has_room || !cx.data.db(key).compress_edited(key) {
         cx.worker.growth.estimated_bytes += bytes;
         cx.hub
@@ -182,26 +165,14 @@ pub(crate) fn settle_expansion(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) {
     }
 }
 
-/// As [`check`], for bytes that are in the store already and only move to this key.
-///
-/// # Errors
-/// `OOM`.
-pub(crate) fn check_pinned(cx: &Cx<'_>, db: usize, key: &[u8], bytes: usize) -> Result<(), Error> {
-    if bytes == 0 || cx.hub.keyspace.has_pinned_room(bytes, earlier_bytes(cx)) {
-        return Ok(());
-    }
-    rule_effects::reject_if_pinned(cx.hub, cx.session, db, key)
-}
-
 /// As [`check`], but evicts first unless a transaction or script keeps the locks. Other commands
 /// may run in between, so entries must be looked up again.
 ///
 /// # Errors
 /// `OOM`, or as [`locks::without_locks`].
 pub(crate) fn make_room(cx: &mut Cx<'_>, key: &Key<'_>, bytes: usize) -> Result<(), Error> {
-    check_pinned(cx, cx.session.db, key.bytes, bytes)?;
     evict_for(cx, key, bytes)?;
-    take_room(cx, bytes)
+    check(cx, bytes)
 }
 
 /// The first half of [`make_room`], for a command that calls [`check`] later.
@@ -252,7 +223,11 @@ pub(crate) fn make_room_for_transaction(cx: &Cx<'_>, bytes: usize) -> Result<(),
     }
 }
 
-fn take_room(cx: &mut Cx<'_>, bytes: usize) -> Result<(), Error> {
+/// Checks that the store may grow by `bytes`.
+///
+/// # Errors
+/// `OOM`.
+pub(crate) fn check(cx: &mut Cx<'_>, bytes: usize) -> Result<(), Error> {
     if bytes > room_bytes(cx) {
         return Err(Error::OutOfMemory);
     }
@@ -287,10 +262,7 @@ pub(crate) fn check_queued(
         return Ok(());
     }
     let bytes = COMMAND_BYTES + args.total_bytes() + element_bytes(command, args);
-    if spec.has(DENYOOM) && !cx.hub.keyspace.has_pinned_room(bytes, earlier_bytes(cx)) {
-        rule_effects::reject_pinned_keys(cx.hub, cx.session, cx.session.db, command, args)?;
-    }
-    take_room(cx, bytes)
+    check(cx, bytes)
 }
 
 /// Checks a read whose keys will be tracked. The table of tracked keys shrinks only after the

@@ -221,8 +221,7 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
     let Some(found) = cx.data.find_for_update(&from) else {
         return Err(Error::NoSuchKey);
     };
-    let db = cx.session.db;
-    let may_grow = check_move(cx, &from, found, db, to.bytes)?;
+    let may_grow = may_expand(cx, &from, found);
     let room = cx.data.db(&to).room().map_err(|_| Error::OutOfMemory)?;
 
     cx.record_deletion(&from);
@@ -244,29 +243,12 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
     Ok(true)
 }
 
-/// Checks that the pinned keys have room for an entry that becomes one of them. Returns whether
-/// there is also room for a compressed value to become plain, as its new key may demand.
-fn check_move(
-    cx: &mut Cx<'_>,
-    from: &Key<'_>,
-    found: Found,
-    to_db: usize,
-    to: &[u8],
-) -> Result<bool, Error> {
-    if cx.data.rules.is_some() && !rule_effects::is_pinned(cx.hub, cx.session.db, from.bytes) {
-        let bytes = cx.data.db(from).entry_bytes(found);
-        growth::check_pinned(cx, to_db, to, bytes)?;
-    }
-
+/// Whether there is room for a compressed value to become plain, as its new key may demand.
+fn may_expand(cx: &mut Cx<'_>, from: &Key<'_>, found: Found) -> bool {
     // A move runs in a full memory, so the allowance of a write would have no end.
     let room_bytes = cx.hub.keyspace.room_to_expand() - cx.worker.growth.bytes() as i64;
-    Ok(cx
-        .data
-        .db(from)
-        .expansion_bytes(found)
-        .is_some_and(|bytes| {
-            bytes as i64 <= room_bytes && growth::check(cx, to_db, to, bytes).is_ok()
-        }))
+    let bytes = cx.data.db(from).expansion_bytes(found);
+    bytes.is_some_and(|bytes| bytes as i64 <= room_bytes && growth::check(cx, bytes).is_ok())
 }
 
 fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -344,7 +326,7 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let source = cx.data.db(&from);
     let copy_bytes = source.entry_bytes(found) + source.expansion_bytes(found).unwrap_or(0);
     let added_bytes = copy_bytes.saturating_sub(replaced_bytes);
-    growth::check(cx, to_db, to.bytes, added_bytes)?;
+    growth::check(cx, added_bytes)?;
 
     // A large value is copied under the lock of its shard, so that the copy is consistent.
     let Some(detached) = cx.data.db(&from).copy_out(found) else {
@@ -396,7 +378,7 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     };
 
-    let may_grow = check_move(cx, &key, found, to_db, key.bytes)?;
+    let may_grow = may_expand(cx, &key, found);
     let room = cx
         .data
         .db_by_number(&key, to_db)

@@ -319,7 +319,7 @@ pub(crate) fn check(
         if replicas(slot.number()).count() < required {
             result = Err(Error::NoReplicas);
         } else if needs_room
-            && !may_evict(hub, config, db, &args[at])
+            && !may_evict(hub, config, spec.group, db, &args[at])
             && !hub.replication.has_room(slot, replicas(slot.number()))
         {
             result = Err(Error::ReplicaOutOfMemory);

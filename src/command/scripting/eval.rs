@@ -325,7 +325,7 @@ pub(crate) fn permissions(
 /// evicts.
 fn is_out_of_memory(cx: &mut Cx<'_>) -> Result<bool, Error> {
     let hub = cx.hub;
-    if !hub.keyspace.is_full_for(cx.session.db) {
+    if !hub.keyspace.ledger.is_full() {
         return Ok(false);
     }
     // EXEC evicts before it starts, and its locks must not be released.

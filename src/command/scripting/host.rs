@@ -11,7 +11,6 @@ use tracing::{debug, info, warn};
 
 use crate::acl;
 use crate::acl::check::{AclRequest, DenialContext};
-use crate::cache::rule_effects;
 use crate::core::context::Cx;
 use crate::core::key_positions;
 use crate::core::registry::{self, Command};
@@ -276,24 +275,12 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
 
         // A script that has begun to write runs to its end, unless its own writes are too large
         // (`data::growth`).
-        if spec.has(DENYOOM) && !self.permissions.allow_oom && !self.has_written {
-            if self.permissions.out_of_memory {
-                return Err(Error::OutOfMemory);
-            }
-            if self
-                .cx
-                .hub
-                .keyspace
-                .exceeds_pinned_share(args.total_bytes())
-            {
-                rule_effects::reject_pinned_keys(
-                    self.cx.hub,
-                    self.cx.session,
-                    self.cx.session.db,
-                    command,
-                    args,
-                )?;
-            }
+        if spec.has(DENYOOM)
+            && !self.permissions.allow_oom
+            && !self.has_written
+            && self.permissions.out_of_memory
+        {
+            return Err(Error::OutOfMemory);
         }
 
         if !self.cx.worker.is_cluster_member || !restrictions::uses_data(spec) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Hub;
 use crate::events::event::{Event, EventKind};
 use crate::events::key_estimates::KeyRun;
 use larder_base::clock::{UnixTime, millis};
@@ -17,6 +18,10 @@ use larder_cluster_rules::slot_table::{SlotTable, TableVersion};
 
 /// Time for which a loss of keys is shown to operators.
 const LOSS_SHOWN: Duration = Duration::from_secs(24 * 3600);
+/// The start of the id of an event about slots that have started from a snapshot.
+const RESTORE_ID: &str = "restored-";
+/// Such events that one line names.
+const RESTORES_SHOWN: usize = 6;
 
 /// The state that a node keeps over a restart, to report earlier losses and to count the keys of
 /// later ones. Its JSON form is a file.
@@ -52,16 +57,44 @@ pub fn lost_slots(
     losses
 }
 
-/// One line on the latest loss of the last day among the events, which are ordered by time.
+/// Records that this node has started slots from a snapshot. `source` describes that.
+pub fn record_restore(hub: &Hub, slots: &SlotSet, source: &str) {
+    let spread = hub.keyspace.spread();
+    let databases = slots.database_part();
+    let databases = databases
+        .iter()
+        .map(|slot| format!("database {}", spread.database_of(slot)));
+    let hashed = slots.hash_part().len() as u64;
+    let hashed = (hashed > 0).then(|| counted(hashed, "slot"));
+    let names = Vec::from_iter(hashed.into_iter().chain(databases)).join(" and ");
+
+    let event = hub.own_event(EventKind::KeysLost, |node| {
+        format!("{node} restored {names} {source}")
+    });
+    hub.events.record(Event {
+        id: format!("{RESTORE_ID}{}", event.id),
+        is_warning: true,
+        ..event
+    });
+}
+
+/// One line on the latest loss of the last day among the events, which are ordered by time. It
+/// names the latest restores, too.
 pub fn describe_recent(events: &[Event], now: UnixTime) -> Option<String> {
     let age = |event: &Event| now.since(event.at());
-    let mut losses = events
+    let recent = events
         .iter()
         .filter(|event| event.kind == EventKind::KeysLost && age(event) < LOSS_SHOWN);
-    let latest = losses.next_back()?;
-    let mut finding = format!("{} ago, {}", duration(millis(age(latest))), latest.text);
-    if let earlier @ 1.. = losses.count() as u64 {
+    let (mut restores, mut losses): (Vec<_>, Vec<_>) =
+        recent.partition(|event| event.id.starts_with(RESTORE_ID));
+    let describe = |event: &Event| format!("{} ago, {}", duration(millis(age(event))), event.text);
+
+    let mut finding = describe(losses.pop().or_else(|| restores.pop())?);
+    if let earlier @ 1.. = losses.len() as u64 {
         finding += &format!("; {} before that", counted(earlier, "more time"));
+    }
+    for restore in &restores[restores.len().saturating_sub(RESTORES_SHOWN)..] {
+        finding += &format!("; {}", describe(restore));
     }
     Some(finding)
 }

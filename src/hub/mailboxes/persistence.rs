@@ -18,6 +18,7 @@ use crate::mailboxes::shutdown_signal::ShutdownMode;
 use larder_base::clock::UnixTime;
 use larder_base::lock::{Condvar, Mutex, MutexGuard};
 use larder_base::slot::Slot;
+use larder_cluster_rules::slot_set::SlotSet;
 use larder_config::Config;
 use larder_rdb::version::RdbVersion;
 use larder_store::snapshot::field_ttls::FieldTtlKeys;
@@ -154,6 +155,8 @@ pub struct SaveStatus {
     /// Number of changes since the server's start that the last snapshot has.
     pub saved_changes: u64,
     pub file_bytes: u64,
+    /// The slots of the last snapshot.
+    pub slots: SlotSet,
     /// CPU time of the last snapshot's longest step, for which it held a shard's lock; 0 after one
     /// at full speed.
     pub longest_step: Duration,

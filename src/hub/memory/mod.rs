@@ -2,14 +2,14 @@
 //! explains the model.
 //!
 //! - [`clients`]: the bound on the memory of all clients
-//! - [`grants`]: the division of a node's limit among the primaries
+//! - [`debts`]: the primaries that must free the excess of a node
 //! - [`resident`]: keeps resident memory near the ledger
 //! - [`allocator`]: jemalloc's statistics, and the release of free memory
 //! - [`import_monitor`]: warns of imports that do not fit into memory
 
 pub mod allocator;
 pub mod clients;
-pub mod grants;
+pub mod debts;
 pub(crate) mod import_monitor;
 pub mod resident;
 

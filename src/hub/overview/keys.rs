@@ -41,6 +41,8 @@ pub struct KeyUsage {
     pub curve: NodeCurve,
     /// The whole databases that have filled this node, as primaries or as copies.
     pub filling_databases: Vec<usize>,
+    /// The memory of the keys that may not be evicted, if they will soon fill this node.
+    pub filling_pinned_bytes: Option<u64>,
 }
 
 /// One node's part of the curve of hit ratios.
@@ -81,7 +83,13 @@ impl KeyExaminer {
             .iter()
             .take(MEASURED_HOT_KEYS_MAX)
             .map(|hot| (hot.db, hot.name.clone()));
-        let measured: BTreeSet<KeyName> = hottest.chain(self.largest.drain(..)).collect();
+        let mut measured: BTreeSet<KeyName> = hottest.chain(self.largest.drain(..)).collect();
+        hub.keyspace.visit_large_pinned(|entry| {
+            if entry.key.len() <= KEY_MAX_BYTES {
+                measured.insert((entry.db, entry.key.into()));
+            }
+        });
+
         let mut sums = Sums::default();
         for (db, name) in &measured {
             if let Some(entry) = measure(hub, *db, name) {
@@ -110,6 +118,8 @@ impl KeyExaminer {
                 prediction: hub.keyspace.curve.predict(),
             },
             filling_databases: hub.keyspace.filling_databases(),
+            filling_pinned_bytes: (hub.keyspace.evicts() && !hub.keyspace.has_keys_to_spare())
+                .then(|| hub.keyspace.pinned_bytes()),
             ..KeyUsage::default()
         };
 

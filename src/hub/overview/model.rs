@@ -297,6 +297,11 @@ pub struct Check {
     pub next_step: String,
 }
 
+impl Check {
+    /// The subject of the check that the largest keys explain.
+    pub const PINNED_KEYS: &str = "Pinned keys";
+}
+
 /// The worth of more or less memory, and suggested rules.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Advice {

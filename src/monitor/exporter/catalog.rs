@@ -175,10 +175,10 @@ catalog! {
             "Memory that the keys would use without compression. An RDB file is at most about as large."
             |now| now.hub.keyspace.plain_bytes();
         Gauge "larder_memory_pinned_bytes" []
-            "Memory of the keys with the rule EVICT no. Their writes fail above half of maxmemory."
+            "Memory of the keys that the policy or EVICT no keeps while others are evicted, including copies. Writes fail when they fill maxmemory."
             |now| now.hub.keyspace.pinned_bytes();
         Gauge "larder_memory_databases_unevictable_bytes" []
-            "Memory that may not be evicted in all databases but the spread one, on a cluster node and including copies. Under a volatile policy, a key without a TTL counts only at its primary."
+            "Memory that may not be evicted in all databases but the spread one, on a cluster node and including copies."
             |now| now.unevictable_databases_bytes;
         Gauge "larder_memory_max_bytes" []
             "Value of maxmemory; 0 for no limit."

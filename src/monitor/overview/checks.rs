@@ -1,6 +1,6 @@
 //! Checks of the setup: settings that differ between nodes, snapshots and their disks,
 //! certificates, and copies that share a zone. Recent losses of keys and refused requests are
-//! shown in the same way, and so are databases that have filled their nodes.
+//! shown in the same way, and so are databases and pinned keys that fill their nodes.
 //!
 //! The results may be public. They contain no secret, no path and no prefix of a key.
 
@@ -129,6 +129,7 @@ pub(crate) fn run(
     let spread = cluster.map_or(0, |cluster| cluster.table.spread.number());
     let results = [
         check_refusals(nodes, spread, now_ms),
+        check_pinned_keys(nodes),
         check_databases(nodes, spread),
         check_settings(nodes),
         check_snapshots(nodes, now_ms),
@@ -216,6 +217,23 @@ fn check_refusals(nodes: &[Arc<Report>], spread: usize, now_ms: u64) -> Option<C
          like one Redis; a cluster client must give its keys a common hash tag instead"
     );
     Some(failed("Refused requests", finding, next_step))
+}
+
+/// Warns before the keys that may not be evicted make a node refuse writes.
+fn check_pinned_keys(nodes: &[Arc<Report>]) -> Option<Check> {
+    let filling = nodes
+        .iter()
+        .filter_map(|node| Some((node.usage.filling_pinned_bytes?, node)));
+    let (bytes, node) = filling.max_by_key(|(bytes, _)| *bytes)?;
+    let finding = format!(
+        "Keys that are never evicted take {} of {} on {}, and writes get OOM when they fill it",
+        size(bytes),
+        size(node.usage.curve.limit_bytes),
+        node.name
+    );
+    let next_step = "Let workers take the jobs, give the keys a TTL, or raise maxmemory; if all keys \
+        are a cache, set maxmemory-policy to allkeys-lru and remove rules with EVICT no";
+    Some(failed(Check::PINNED_KEYS, finding, next_step))
 }
 
 /// Names the whole databases that have filled a node, and these nodes; `None` if there are none.
@@ -508,7 +526,7 @@ mod tests {
     fn a_setting_that_differs_is_shown_with_its_nodes() {
         let odd = configured(&[("maxmemory-policy", "noeviction"), ("timeout", "5")]);
         let found = checks(&[configured(&[]), odd, configured(&[])]);
-        let finding = "maxmemory-policy is noeviction on b, but allkeys-lru on a and c; the nodes also differ in timeout";
+        let finding = "maxmemory-policy is noeviction on b, but volatile-or-string-lru on a and c; the nodes also differ in timeout";
         assert_eq!(result(&found, "Settings"), (false, finding.to_owned()));
         assert!(
             found[0]

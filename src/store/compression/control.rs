@@ -8,6 +8,7 @@ use tracing::info;
 
 use super::codec::{self, Encoder};
 use super::compressor::Setting;
+use super::lifetime;
 use super::room::EDITED_SHARE;
 use super::sample::{Sample, training_bytes};
 use super::schedule::{Outcome, Written};
@@ -126,6 +127,7 @@ impl Keyspace {
         drop(state);
 
         self.follow_need();
+        self.end_dictionaries();
         if is_test {
             self.change_test_dictionary();
         } else if !is_just_flushed && !self.awaits_scheduled_training() && self.needs_training(0) {
@@ -220,7 +222,7 @@ impl Keyspace {
         let state = compression.state.lock();
         let is_needed = self.may_train(&state)
             && (state.schedule.is_needed(self.counted_bytes())
-                || !self.evicts_any_key() && self.has_unsampled(&state));
+                || !self.has_keys_to_spare() && self.has_unsampled(&state));
         // `is_evicting` stays set for as long as the cache is full. So it is not set if a shard was
         // locked and could not be checked (`None`): a script there may be editing hashes that a
         // sweep would compress. It is not set either if a sweep has begun since the first check.
@@ -325,11 +327,12 @@ impl Keyspace {
         let epoch = state.epoch;
         let present = state.setting.encoder.clone();
         let seed = state.trainings;
+        let began_ms = state.now_ms;
         drop(state);
 
         let sampled_bytes = self.counted_bytes().max(USED_BYTES_MIN);
         let began_ns = thread_cpu_ns();
-        let trained = self.try_dictionary(present.as_deref(), &draw(seed));
+        let trained = self.try_dictionary(present.as_deref(), &draw(seed), began_ms);
         compression
             .meter
             .cpu_ns
@@ -400,6 +403,7 @@ impl Keyspace {
     /// before a busy shard has it.
     pub(super) fn adopt(&self, state: &mut SharedState, encoder: Encoder) {
         state.is_tainted = false;
+        state.had_many_values = false;
         state.flushed_ms = None;
         self.compression
             .change_setting(state, true, Some(Arc::new(encoder)));
@@ -435,9 +439,10 @@ impl Keyspace {
         &self,
         present: Option<&Encoder>,
         sample: &Sample,
+        now_ms: u64,
     ) -> Result<Option<Trained>, &'static str> {
         let content = if sample.training.len() >= VALUES_MIN {
-            training::train(&sample.training)?
+            lifetime::dated(training::train(&sample.training)?, now_ms)
         } else if sample.has_long_strings() && present.is_none() {
             // Long strings need no dictionary, but compression is on only with one.
             Vec::new()
@@ -474,7 +479,7 @@ impl Keyspace {
     pub fn estimate_compression(&self) -> Option<Estimate> {
         let present = self.compression.state.lock().setting.encoder.clone();
         let trained = self
-            .try_dictionary(present.as_deref(), &self.draw_sample(0))
+            .try_dictionary(present.as_deref(), &self.draw_sample(0), 0)
             .ok()??;
         let used_bytes = self.counted_bytes();
         // The draws are random, so the estimate of the values may exceed all memory.

@@ -19,6 +19,7 @@
 //! shared               the mode and the current dictionary of a keyspace
 //! control              trains in a thread, and brings new dictionaries to the shards
 //! room                 decides when the room is needed, and sweeps in place of eviction
+//! lifetime             ends a dictionary that is old, or whose values have gone
 //! obstacles            estimates the memory that does not shrink, by its reason
 //! dictionary_exchange  carries dictionaries over a restart, and to the other nodes of a cluster
 //! values               the format of a compressed entry, and the compressed values of one database
@@ -34,6 +35,7 @@ pub(crate) mod control;
 pub mod dictionary_exchange;
 pub mod elements;
 mod hot_values;
+mod lifetime;
 pub mod obstacles;
 mod room;
 mod sample;

@@ -46,10 +46,8 @@ impl Keyspace {
         plain_bytes < (self.ledger.budget().limit / 100 * ROOMY_PERCENT).cast_unsigned()
     }
 
-    /// Whether the data or the pinned keys are near their bounds.
     fn is_short_of_room(&self) -> bool {
-        let budget = self.ledger.budget();
-        budget.is_nearly_full() || self.fills_pinned_share(budget.allowance() as usize)
+        self.ledger.budget().is_nearly_full()
     }
 
     /// Begins compression in a shard that a transaction or script keeps locked, if its writes have
@@ -100,12 +98,10 @@ impl Keyspace {
     }
 
     /// The bytes by which the sweep may let values grow. It must not take the room of writes that
-    /// cannot evict.
+    /// cannot evict, except to end an expired dictionary.
     pub fn room_to_expand(&self) -> i64 {
         let budget = self.ledger.budget();
-        if self.fills_pinned_share(budget.last_eighth() as usize) {
-            0
-        } else if self.evicts_any_key() {
+        if self.has_keys_to_spare() || self.compression.has_expired.load(Relaxed) {
             budget.overdraft() / 2 - budget.excess()
         } else {
             -budget.last_eighth() - budget.excess()
@@ -271,6 +267,6 @@ impl Keyspace {
 
     /// Whether a training or its sweep is about to free memory without the loss of a key.
     pub fn is_making_room_by_compression(&self) -> bool {
-        self.compression.spares_keys()
+        self.compression.spares_keys() || self.is_renewing_dictionary()
     }
 }

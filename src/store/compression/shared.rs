@@ -39,6 +39,8 @@ pub(crate) struct Compression {
     /// What is left of the excess that a lower limit or one request has caused. The sweep has time
     /// for it, because it does not grow.
     pub(super) sudden_bytes: AtomicI64,
+    /// Whether a dictionary has passed its [greatest age](super::lifetime).
+    pub(super) has_expired: AtomicBool,
     /// Whether the thread "larder-train" runs.
     pub(super) has_trainer: AtomicBool,
     /// Held during a training.
@@ -61,6 +63,8 @@ pub(super) struct SharedState {
     pub(super) epoch: u64,
     /// The current dictionary may have such values, so the next one replaces it whatever its gain.
     pub(super) is_tainted: bool,
+    /// Whether the current dictionary has saved more than its size at some time.
+    pub(super) had_many_values: bool,
     /// Changes with the keys that have `COMPRESS no`; 0 without such a rule.
     pub(super) rules_checksum: u64,
     /// The same for the dictionary of a restart file, during its load.

@@ -15,6 +15,8 @@ use super::codec::{BLOCK_BYTES_MAX, Encoder, LEVEL};
 
 /// A quarter of this size loses up to 8 %, and twice the size gains as much.
 pub(super) const DICTIONARY_BYTES: usize = 64 * 1024;
+/// Of these, the time of the training takes the last ones.
+const TIME_BYTES: usize = size_of::<u64>();
 /// The length of the runs of bytes that training counts.
 const RUN_BYTES: usize = 8;
 /// A stretch stays in the dictionary if this many values have it.
@@ -156,7 +158,7 @@ fn run_fast_cover(values: &Values) -> Result<(Vec<u8>, usize), &'static str> {
         code => Err(zstd_safe::get_error_name(code)),
     };
 
-    let mut dictionary = vec![0_u8; DICTIONARY_BYTES];
+    let mut dictionary = vec![0_u8; DICTIONARY_BYTES - TIME_BYTES];
     // SAFETY: The function writes at most the given length of `dictionary`. It reads `count`
     // lengths and as many bytes as these add up to, which `Values::push` guarantees. It keeps no
     // pointer. The fuzz target `training` runs it.

@@ -248,6 +248,7 @@ impl Db {
             self.table.clock.touch(cell);
         }
 
+        self.follow_value(key, handle);
         if old_ms != expires_at_ms {
             self.reschedule_expiry(handle, old_ms, handle, expires_at_ms);
         }
@@ -616,20 +617,31 @@ impl Db {
             self.eviction
                 .resized(&self.table.arena, new, bytes_before, bytes);
         }
-        // A volatile policy evicts only keys with a TTL.
+        // The policy may keep the keys without a TTL.
         if new != old || old_deadline_ms.is_some() != expires_at_ms.is_some() {
-            self.has_changed = true;
-            self.eviction.update(
-                &mut self.table,
-                new,
-                self.observers.is_replica_slot(key.hashed.slot),
-            );
+            self.requeue(key, new);
+        } else {
+            self.follow_value(key, new);
         }
 
         if let Some(edit) = edit {
             self.notify_write(key, new, KeyState::of(old_deadline_ms), expires_at_ms, edit);
         }
         Ok(())
+    }
+
+    /// Follows a new value in the same cell, by which the policy may keep an entry or not.
+    #[inline(always)]
+    pub(super) fn follow_value(&mut self, key: &Key<'_>, handle: Handle) {
+        if self.eviction.is_misplaced(&self.table, handle) {
+            self.requeue(key, handle);
+        }
+    }
+
+    fn requeue(&mut self, key: &Key<'_>, handle: Handle) {
+        let is_copy = self.observers.is_replica_slot(key.hashed.slot);
+        self.has_changed = true;
+        self.eviction.update(&mut self.table, handle, is_copy);
     }
 
     /// Moves an entry within the expiry index.

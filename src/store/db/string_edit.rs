@@ -251,6 +251,7 @@ impl Db {
         let after = self.table.footprint(self.handle(found));
         self.eviction
             .resized(&self.table.arena, self.handle(found), before, after);
+        self.follow_value(key, found.handle);
         let changed = string.changed.unwrap_or_default();
         self.notify_edit(key, found, Edit::Range(changed.start, changed.len()));
         Ok(length)
@@ -268,6 +269,7 @@ impl Db {
         entry::clear_cost(cell);
         self.table.clock.follow(now_ms);
         self.table.clock.touch(cell);
+        self.follow_value(key, found.handle);
         self.notify_edit(key, found, Edit::Whole);
         true
     }
@@ -338,6 +340,7 @@ impl Db {
         if changes > 0 {
             entry::set_raw(cell);
             entry::clear_cost(cell);
+            self.follow_value(key, found.handle);
             self.notify_edit(key, found, part);
         }
         Some(changes)

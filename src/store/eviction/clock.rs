@@ -16,7 +16,7 @@ use crate::entry;
 /// Between two steps, the reads of a hot key change nothing, and so can share a lock.
 const STEP_MS: u64 = 100;
 /// The unit of the clock.
-const TICK_MS: u64 = 4;
+pub(super) const TICK_MS: u64 = 4;
 /// The clock gains this much while new keys fill the limit.
 const GAIN_PER_LIMIT_MS: u64 = 1024;
 /// The most that the clock gains at once. That matters when a limit is set for keys that were
@@ -62,8 +62,13 @@ impl SharedClock {
 
     /// Begins an era after the present tick, so that it is new to all entries.
     pub(crate) fn begin_era(&self) {
-        let now = self.tick_at(self.wall_ms.load(Relaxed));
-        self.era_start.fetch_max(now + 1, Relaxed);
+        self.era_start.fetch_max(self.now() + 1, Relaxed);
+    }
+
+    /// The present tick.
+    #[inline(always)]
+    pub(super) fn now(&self) -> u64 {
+        self.tick_at(self.wall_ms.load(Relaxed))
     }
 
     #[inline(always)]
@@ -137,7 +142,7 @@ impl AccessClock {
     /// The present tick.
     #[inline(always)]
     pub(crate) fn now(&self) -> u64 {
-        self.shared.tick_at(self.shared.wall_ms.load(Relaxed))
+        self.shared.now()
     }
 
     /// The stamp that an entry has after an access.

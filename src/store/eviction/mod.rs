@@ -18,7 +18,8 @@
 //! queue        entries in the order of rank
 //! min_tree     the least of many numbers
 //! state        the queues of a database, and who belongs there
-//! pinned       keys with the rule EVICT no
+//! pinned       keys that no node may evict
+//! age          compares the oldest keys of primaries
 //! victims      removes the victims of one database
 //! search       chooses the shard and the database
 //! reports      what the search knows of each shard and database
@@ -28,6 +29,7 @@
 //! ghost        fingerprints of evicted keys
 //! ```
 
+mod age;
 pub(crate) mod clock;
 pub(crate) mod ghost;
 mod min_tree;

@@ -1,37 +1,22 @@
-//! Pinned keys: those with the rule `EVICT no`.
+//! Pinned keys: those that the policy keeps, and those with the rule `EVICT no`.
 //!
-//! The rules alone decide whether a key may be evicted, so a change of them holds at once, also for
-//! existing keys. The header of a pinned entry names [`Queue::Pinned`](crate::entry::Queue), which
-//! only counts bytes. After a change of the rules, the queue rebuild corrects the headers, and with
-//! them the count.
-//!
-//! Pinned keys may fill a share of `maxmemory`. The copies of other nodes' keys count, too, so a
-//! replica has as much less room for pinned keys of its own. Only commands check the share: a
-//! replica evicts for whatever its primary has accepted.
-//!
-//! Compression treats the share as it treats the limit: a write at the share waits for a training,
-//! and then sweeps. Until both have ended, pinned keys may exceed the share a little.
+//! The header of a pinned entry names [`Queue::Pinned`](crate::entry::Queue), which only counts
+//! bytes. After a change of the rules or the policy, the queue rebuild corrects the headers, and
+//! with them the count. Pinned keys may fill all of `maxmemory`.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicI64, Ordering};
 
-use super::state::PinnedTotal;
-use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, UNPUBLISHED_BYTES_MAX};
-use crate::memory::reclaimer::slices_for;
+use crate::keyspace::Keyspace;
 use crate::shard::Shard;
 use larder_cache_policy::prefix_rules::lookup::RuleSet;
 
 impl Keyspace {
     /// Replaces the rules of every database. Calls must not overlap, and the caller holds no lock.
     pub fn set_rules(&self, rules: &Arc<RuleSet>) {
-        let has_rule = rules.all().iter().any(|rule| rule.options.is_pinned);
-        self.pinned.has_rule.store(has_rule, Ordering::Relaxed);
         for number in 0..self.shards() {
             let mut shard = self.lock(number);
             shard.rules = Some(Arc::clone(rules));
-            if has_rule {
-                shard.published_pinned_bytes.get_or_insert(0);
-            }
             for index in 0..shard.dbs.len() {
                 shard.pass_rules(index);
             }
@@ -39,76 +24,26 @@ impl Keyspace {
         self.compression.follow_rules(rules);
     }
 
-    /// Memory of the pinned keys in bytes, including copies. Each shard's part may be off by a KiB.
+    /// Memory of the pinned keys in bytes, including copies, at the last maintenance of each shard.
     pub fn pinned_bytes(&self) -> u64 {
-        self.pinned
-            .bytes
-            .load(Ordering::Relaxed)
-            .max(0)
-            .cast_unsigned()
+        self.pinned_bytes.load(Ordering::Relaxed).cast_unsigned()
     }
 
-    /// Whether pinned keys would exceed their share with `added_bytes` more. Without eviction they
-    /// have no share.
-    #[inline]
-    pub fn fills_pinned_share(&self, added_bytes: usize) -> bool {
-        self.pinned.has_rule.load(Ordering::Relaxed)
-            && self.pinned_excess_bytes(added_bytes as u64) > 0
-    }
-
-    /// As [`Self::fills_pinned_share`], but with the tolerance for compression. Such a write must
-    /// be refused.
-    #[inline]
-    pub fn exceeds_pinned_share(&self, added_bytes: usize) -> bool {
-        self.pinned.has_rule.load(Ordering::Relaxed) && self.exceeds_share(added_bytes as u64, 0)
-    }
-
-    /// Whether pinned keys may grow by `bytes`. `earlier_bytes` is the growth of the transaction or
-    /// script, if any, so far.
-    #[inline]
-    pub fn has_pinned_room(&self, bytes: usize, earlier_bytes: Option<usize>) -> bool {
-        if !self.exceeds_pinned_share(bytes) {
-            return true;
-        }
-        // A single command can fail without harm. Only a transaction or script gets some slack, so
-        // that it can end.
+    /// Whether the memory is full, and no key may be evicted.
+    pub fn refuses_writes(&self) -> bool {
         let budget = self.ledger.budget();
-        earlier_bytes
-            .is_some_and(|earlier_bytes| earlier_bytes + bytes <= budget.allowance() as usize)
-            && !self.exceeds_share(bytes as u64, budget.last_eighth())
-    }
-
-    fn exceeds_share(&self, added_bytes: u64, slack_bytes: i64) -> bool {
-        // The end of a sweep frees memory, so the work is checked before the bytes.
-        let tolerated_bytes = if self.compression.has_work() {
-            self.ledger.budget().allowance()
-        } else {
-            0
-        };
-        self.pinned_excess_bytes(added_bytes) > tolerated_bytes.max(slack_bytes)
-    }
-
-    /// Runs a part of the sweep, if there is one, for a write that
-    /// [fills the share](Self::fills_pinned_share). The caller must hold no lock.
-    pub fn sweep_for_pinned(&self, added_bytes: usize) {
-        let excess_bytes = || self.pinned_excess_bytes(added_bytes as u64);
-        let lock = |shard| self.try_lock_for(shard, BACKGROUND_LOCK_WAIT);
-        self.hurry_sweep();
-        self.sweep_for(0, slices_for(added_bytes), &excess_bytes, &lock);
-    }
-
-    /// The bytes of pinned keys above their share, with `added_bytes` more; 0 if they fit or have
-    /// no share.
-    fn pinned_excess_bytes(&self, added_bytes: u64) -> i64 {
         if !self.evicts() {
-            return 0;
+            return budget.excess() > 0;
         }
-        let share_bytes = self.ledger.budget().share().cast_unsigned();
-        let excess_bytes = self
-            .pinned_bytes()
-            .saturating_add(added_bytes)
-            .saturating_sub(share_bytes);
-        i64::try_from(excess_bytes).unwrap_or(i64::MAX)
+        // Under these policies, the write that would pass the limit is refused already.
+        budget.is_at_level() && !self.has_victim() && self.ledger.evictable_copies() == 0
+    }
+
+    /// Whether eviction can free a good part of a full memory. Otherwise writes may soon be
+    /// refused.
+    pub fn has_keys_to_spare(&self) -> bool {
+        let budget = self.ledger.budget();
+        self.evicts() && self.pinned_bytes().cast_signed() < budget.pinned_warning()
     }
 }
 
@@ -124,17 +59,13 @@ impl Shard {
         }
     }
 
-    /// Corrects the total by the change of this shard's pinned bytes, unless that is small.
-    #[inline(never)]
-    pub(crate) fn publish_pinned_bytes(&mut self, total: &PinnedTotal) {
-        let bytes = self
-            .dbs()
-            .map(|(_, db)| db.eviction.pinned_bytes())
-            .sum::<usize>() as i64;
-        let change = bytes - self.published_pinned_bytes.unwrap_or(0);
-        if change.abs() >= UNPUBLISHED_BYTES_MAX || change != 0 && bytes == 0 {
-            total.bytes.fetch_add(change, Ordering::Relaxed);
-            self.published_pinned_bytes = Some(bytes);
+    /// Corrects the total by the change of this shard's pinned bytes.
+    pub(crate) fn publish_pinned_bytes(&mut self, total: &AtomicI64) {
+        let of_dbs = self.dbs().map(|(_, db)| db.eviction.pinned_bytes());
+        let bytes = of_dbs.sum::<usize>() as i64;
+        let earlier = std::mem::replace(&mut self.published_pinned_bytes, bytes);
+        if bytes != earlier {
+            total.fetch_add(bytes - earlier, Ordering::Relaxed);
         }
     }
 }
@@ -172,6 +103,11 @@ mod tests {
         rules
     }
 
+    fn pinned_bytes(keyspace: &Keyspace) -> u64 {
+        keyspace.maintain(0, NOW_MS, false);
+        keyspace.pinned_bytes()
+    }
+
     fn write(keyspace: &Keyspace, prefix: &str, value: &[u8]) {
         for number in 0..KEYS {
             let name = format!("{prefix}{number}");
@@ -204,6 +140,7 @@ mod tests {
             Policy::VolatileLru,
             Policy::VolatileRandom,
             Policy::VolatileTtl,
+            Policy::VolatileOrStringLru,
         ] {
             let keyspace = Keyspace::new(ShardMap::seeded(0, 1), policy, 0, 1, NOW_MS);
             write(&keyspace, "old:", b"value");
@@ -217,12 +154,12 @@ mod tests {
                 KEYS as u64,
                 "{policy:?}"
             );
-            assert!(keyspace.pinned_bytes() > 1000 * KEYS as u64);
+            assert!(pinned_bytes(&keyspace) > 1000 * KEYS as u64);
             set_rules(&keyspace, "old: EVICT no");
             assert_eq!(evict_all(&keyspace, 0), KEYS, "{policy:?}");
-            assert!((20 * KEYS as u64..100 * KEYS as u64).contains(&keyspace.pinned_bytes()));
+            assert!((20 * KEYS as u64..100 * KEYS as u64).contains(&pinned_bytes(&keyspace)));
             drop(keyspace.lock(0).take_db(0));
-            assert_eq!(keyspace.pinned_bytes(), 0);
+            assert_eq!(pinned_bytes(&keyspace), 0);
         }
     }
 

@@ -12,7 +12,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::queue::{BLOCK_CELLS, LAST_RANK, NO_RANK};
+use super::queue::{BLOCK_CELLS, LAST_RANK, NO_RANK, Rank};
 use super::report_tree::{Choice, Report};
 use super::s3fifo;
 use super::sampling::{DrawnEntry, SAMPLES_PER_VICTIM, Samples};
@@ -137,6 +137,8 @@ pub(crate) struct VictimSearch<'a> {
     has_skipped_shards: bool,
     /// A slice has found no victim, and the bound on memory cannot wait.
     is_urgent: bool,
+    /// The search ends when all keys have higher ranks.
+    pub(crate) rank_max: Rank,
 }
 
 impl<'a> VictimSearch<'a> {
@@ -150,14 +152,7 @@ impl<'a> VictimSearch<'a> {
             subset: None,
             has_skipped_shards: false,
             is_urgent: false,
-        }
-    }
-
-    /// A search in just one shard.
-    pub(crate) fn within(keyspace: &'a Keyspace, shard: usize) -> Self {
-        Self {
-            subset: Some(ShardSet::of(shard)),
-            ..Self::new(keyspace, shard, 0)
+            rank_max: NO_RANK,
         }
     }
 
@@ -167,7 +162,7 @@ impl<'a> VictimSearch<'a> {
     }
 
     /// Does one slice of work to free `bytes`. Returns the bytes of the evicted entries, or `None`
-    /// if no shard has an evictable one, or the next one is in a busy shard. `lock` returns `None`
+    /// if no shard has one that is due, or the next one is in a busy shard. `lock` returns `None`
     /// for a busy shard.
     pub(crate) fn run_slice(
         &mut self,
@@ -188,7 +183,10 @@ impl<'a> VictimSearch<'a> {
         while slice.is_open() {
             let victim = self.victim_of(&mut samples);
             let next = victim.map(|victim| (victim.shard, Due::ANY));
-            let Some((number, due)) = next.or_else(|| self.next_shard()) else {
+            let next = next.or_else(|| self.next_shard());
+            let Some((number, mut due)) =
+                next.filter(|_| !keyspace.has_only_keys_after(self.rank_max))
+            else {
                 return (slice.victims > 0).then_some(slice.freed_bytes as i64);
             };
             // A script may reserve the shard at any time. Only the lock's holder knows for sure.
@@ -211,6 +209,10 @@ impl<'a> VictimSearch<'a> {
                 return Some(slice.freed_bytes as i64);
             }
 
+            // The other policies take young keys by design, for as long as there are old ones.
+            if self.rank_max < due.rank_max && shard.policy.is_lru() {
+                due.rank_max = self.rank_max;
+            }
             if shard.policy == Policy::VolatileTtl {
                 shard.evict_or_sample(number, victim, &mut samples, &mut slice);
             } else {

@@ -5,9 +5,8 @@
 //! *rebuild* then visits the keys of just the slots concerned, in slices. Eviction ends it before
 //! it takes the next victim.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64};
 
 use super::clock::tick_of;
 use super::ghost::GhostQueue;
@@ -18,18 +17,33 @@ use crate::entry_table::EntryTable;
 use crate::index::{KeyHash, ScanPosition};
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::{Arena, Handle};
+use crate::stored_string::StoredString;
+use larder_base::num::parse_i64;
 use larder_cache_policy::eviction_policy::Policy;
 use larder_cache_policy::prefix_rules::lookup::RuleTable;
 
 /// Estimated bytes of a pinned entry in the index and the expiry index.
 const PINNED_INDEX_BYTES: usize = 12;
 
-/// The pinned keys of all shards.
-#[derive(Debug, Default)]
-pub(crate) struct PinnedTotal {
-    /// Whether a rule has `EVICT no`.
-    pub(super) has_rule: AtomicBool,
-    pub(super) bytes: AtomicI64,
+/// A pinned entry of this size is remembered, because a sample would miss it among many small ones.
+const LARGE_ENTRY_BYTES: usize = 256 << 10;
+
+/// Whether a policy that evicts other entries keeps this one.
+#[inline(always)]
+fn is_kept_by_policy(policy: Policy, table: &EntryTable, handle: Handle) -> bool {
+    if entry::has_expiration(table.arena.cell(handle)) {
+        return false;
+    }
+    if policy != Policy::VolatileOrStringLru {
+        return policy.is_volatile();
+    }
+
+    match table.string(handle) {
+        Some(StoredString::Compressed(_)) => false,
+        Some(StoredString::Inline(string)) => parse_i64(string).is_some(),
+        Some(StoredString::Shared(string)) => parse_i64(string).is_some(),
+        None => true,
+    }
 }
 
 /// The eviction state of one database in one shard.
@@ -42,6 +56,8 @@ pub(crate) struct EvictionState {
     entries: usize,
     /// Memory of the entries in [`Queue::Pinned`].
     pinned_bytes: usize,
+    /// Those that have had at least [`LARGE_ENTRY_BYTES`] in their present cells.
+    pub(crate) large_pinned: BTreeSet<Handle>,
     ghosts: GhostQueue,
     /// The prefix rules of this database, and whether one of them has `EVICT no`.
     rules: Option<Arc<RuleTable>>,
@@ -61,6 +77,7 @@ impl EvictionState {
             main: RankedQueue::new(Queue::Main),
             entries: 0,
             pinned_bytes: 0,
+            large_pinned: BTreeSet::new(),
             ghosts: GhostQueue::default(),
             rules: None,
             pins_any: false,
@@ -71,7 +88,10 @@ impl EvictionState {
 
     /// Changes the policy, and starts the rebuild if that has other queues or ranks.
     pub(crate) fn set_policy(&mut self, table: &mut EntryTable, policy: Policy) {
-        let kind = |policy: Policy| [policy.is_volatile(), policy.is_lfu()];
+        let kind = |policy: Policy| {
+            let keeps_state = policy == Policy::VolatileOrStringLru;
+            [policy.is_volatile(), keeps_state, policy.is_lfu()]
+        };
         if kind(policy) != kind(self.policy) {
             self.ghosts = GhostQueue::default();
             self.rebuild_all(table);
@@ -160,10 +180,20 @@ impl EvictionState {
         }
     }
 
-    /// Whether an entry has the rule `EVICT no`.
-    #[inline]
-    pub(crate) fn is_pinned(&self, table: &EntryTable, handle: Handle) -> bool {
-        self.pins_any && self.has_pinning_rule(table, handle)
+    /// Whether the policy or a rule forbids the eviction of an entry.
+    #[inline(always)]
+    fn is_pinned(&self, table: &EntryTable, handle: Handle) -> bool {
+        is_kept_by_policy(self.policy, table, handle)
+            || self.pins_any && self.has_pinning_rule(table, handle)
+    }
+
+    /// Whether an entry needs an [update](Self::update) after a new value in the same cell.
+    #[inline(always)]
+    pub(crate) fn is_misplaced(&self, table: &EntryTable, handle: Handle) -> bool {
+        let cell = table.arena.cell(handle);
+        self.policy == Policy::VolatileOrStringLru
+            && !entry::has_expiration(cell)
+            && self.is_pinned(table, handle) != (entry::queue(cell) == Queue::Pinned)
     }
 
     #[inline(never)]
@@ -208,10 +238,10 @@ impl EvictionState {
         is_copy: bool,
         by_s3fifo: Queue,
     ) -> Queue {
-        // This comes first, because copies count towards the share of pinned entries.
+        // This comes first, because no node can evict a pinned copy.
         if self.is_pinned(table, handle) {
             Queue::Pinned
-        } else if is_copy || self.policy.is_volatile() && table.expires_at_ms(handle).is_none() {
+        } else if is_copy {
             Queue::None
         } else if self.policy.is_lfu() {
             by_s3fifo
@@ -290,6 +320,7 @@ impl EvictionState {
             self.entries += 1;
         } else if queue == Queue::Pinned {
             self.pinned_bytes += bytes + PINNED_INDEX_BYTES;
+            self.note_pinned_size(handle, bytes);
         }
     }
 
@@ -302,6 +333,8 @@ impl EvictionState {
             let is_head = rank < queue.bound();
             queue.cover(&table.arena, handle, rank);
             self.needs_report |= is_head;
+        } else if entry::queue(cell) == Queue::Pinned {
+            self.note_pinned_size(handle, table.footprint(handle));
         }
     }
 
@@ -331,12 +364,25 @@ impl EvictionState {
             queue.entry_bytes = queue.entry_bytes + bytes - bytes_before;
         } else if queue == Queue::Pinned {
             self.pinned_bytes = self.pinned_bytes + bytes - bytes_before;
+            if bytes_before < LARGE_ENTRY_BYTES {
+                self.note_pinned_size(handle, bytes);
+            }
+        }
+    }
+
+    #[inline]
+    fn note_pinned_size(&mut self, handle: Handle, bytes: usize) {
+        if bytes >= LARGE_ENTRY_BYTES {
+            self.large_pinned.insert(handle);
         }
     }
 
     /// Frees the cell of an entry that was removed or has moved.
     #[inline]
     pub(crate) fn free_cell(&mut self, arena: &mut Arena, handle: Handle) {
+        if !self.large_pinned.is_empty() {
+            self.large_pinned.remove(&handle);
+        }
         let was_last = arena.free(handle);
         if was_last {
             self.small.forget_slab(handle.slab());

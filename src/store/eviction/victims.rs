@@ -137,6 +137,11 @@ impl<'a> Evictor<'a> {
         let bytes = table.footprint(handle);
         eviction.remove(&mut table.arena, handle, bytes);
         slice.count_victim(bytes);
+
+        // Draws never meet the head, so its bound would stay, and other nodes read the age from it.
+        if eviction.bound(Queue::Small) != NO_RANK {
+            eviction.visit(table, Queue::Small, |_| Verdict::Stays);
+        }
         Taken { handle, bytes }
     }
 

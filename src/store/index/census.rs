@@ -1,7 +1,9 @@
 //! A sample of the entries, from which the number and the size of the keys with a prefix are
 //! estimated.
 
+use crate::db::Db;
 use crate::keyspace::Keyspace;
+use crate::memory::arena::Handle;
 use larder_base::rng::Rng;
 
 /// Size of a sample, which takes about 2 ms.
@@ -36,18 +38,35 @@ impl Keyspace {
         for shard in 0..self.shards() {
             for (number, db) in self.lock(shard).dbs() {
                 for handle in db.sampler().sample(stride, SAMPLED_ENTRIES, rng) {
-                    let found = db.found(handle);
-                    visit(SampledEntry {
-                        db: number,
-                        key: db.key(found),
-                        bytes: db.entry_bytes(found) as u64,
-                        plain_bytes: db.plain_entry_bytes(found) as u64,
-                        has_ttl: db.expires_at_ms(found).is_some(),
-                        weight: stride as u64,
-                    });
+                    visit(db.sampled(number, handle, stride as u64));
                 }
             }
         }
         stride == 1
+    }
+
+    /// Visits the large keys that may not be evicted, each under its shard's lock.
+    pub fn visit_large_pinned(&self, mut visit: impl FnMut(SampledEntry<'_>)) {
+        for shard in 0..self.shards() {
+            for (number, db) in self.lock(shard).dbs() {
+                for &handle in &db.eviction.large_pinned {
+                    visit(db.sampled(number, handle, 1));
+                }
+            }
+        }
+    }
+}
+
+impl Db {
+    fn sampled(&self, number: usize, handle: Handle, weight: u64) -> SampledEntry<'_> {
+        let found = self.found(handle);
+        SampledEntry {
+            db: number,
+            key: self.key(found),
+            bytes: self.entry_bytes(found) as u64,
+            plain_bytes: self.plain_entry_bytes(found) as u64,
+            has_ttl: self.expires_at_ms(found).is_some(),
+            weight,
+        }
     }
 }

@@ -107,10 +107,6 @@ impl ShardGuard<'_> {
         if std::mem::take(&mut self.needs_report) {
             self.keyspace.reports.renew(self.number, self);
         }
-        if self.published_pinned_bytes.is_some() {
-            let total = &self.keyspace.pinned;
-            self.publish_pinned_bytes(total);
-        }
         self.keyspace.publish(self.shared, delta, self.exact);
         delta
     }

@@ -34,7 +34,6 @@ use super::shard_set::{AtomicShardSet, ShardSet};
 use crate::compression::shared::Compression;
 use crate::eviction::clock::SharedClock;
 use crate::eviction::reports::Reports;
-use crate::eviction::state::PinnedTotal;
 use crate::eviction::victims::{EvictionSlice, Evictor};
 use crate::expiry::active::{ActiveExpiry, EXPIRED_PER_SLICE};
 use crate::hit_ratio_curve::Curve;
@@ -93,15 +92,13 @@ pub struct Keyspace {
     peak: AtomicU64,
     pub(super) policy: Mutex<Policy>,
     evicts: AtomicBool,
-    /// Whether the policy also evicts keys without a TTL.
-    evicts_any_key: AtomicBool,
     pub(super) reports: Reports,
-    clock: Arc<SharedClock>,
+    pub(super) clock: Arc<SharedClock>,
     /// See [`Keyspace::set_expiry_delay_ms`].
     expiry_delay_ms: AtomicU64,
     /// The number of [`ExpiryPause`] values.
     expiry_pauses: AtomicU64,
-    pub(super) pinned: PinnedTotal,
+    pub(super) pinned_bytes: AtomicI64,
     pub(super) compression: Compression,
     /// The simulations of other limits, to which commands report their sampled keys.
     pub curve: Curve,
@@ -179,11 +176,10 @@ impl Keyspace {
             peak: AtomicU64::new(0),
             policy: Mutex::new(policy),
             evicts: AtomicBool::new(policy != Policy::NoEviction),
-            evicts_any_key: AtomicBool::new(policy.is_allkeys()),
             clock,
             expiry_delay_ms: AtomicU64::new(0),
             expiry_pauses: AtomicU64::new(0),
-            pinned: PinnedTotal::default(),
+            pinned_bytes: AtomicI64::new(0),
             compression: Compression::default(),
             curve: Curve::default(),
             active_expire: AtomicBool::new(true),
@@ -368,8 +364,6 @@ impl Keyspace {
         self.reports.set_policy(policy);
         self.evicts
             .store(policy != Policy::NoEviction, Ordering::Relaxed);
-        self.evicts_any_key
-            .store(policy.is_allkeys(), Ordering::Relaxed);
         for number in 0..self.shards.len() {
             let mut shard = self.lock(number);
             shard.policy = policy;
@@ -383,11 +377,6 @@ impl Keyspace {
     /// Whether the policy evicts keys.
     pub fn evicts(&self) -> bool {
         self.evicts.load(Ordering::Relaxed)
-    }
-
-    /// Whether the policy also evicts keys without a TTL.
-    pub fn evicts_any_key(&self) -> bool {
-        self.evicts_any_key.load(Ordering::Relaxed)
     }
 
     /// Turns active expiry on or off.
@@ -448,11 +437,7 @@ impl Keyspace {
     /// a few times per second.
     pub fn tick_curve(&self, reads: ReadTotals, now_ms: u64) {
         let budget = self.ledger.budget();
-        let usable_bytes = if self.all_databases_bytes().cast_signed() > budget.share() {
-            self.room_beyond_share() as f64
-        } else {
-            self.limit_bytes() as f64
-        };
+        let usable_bytes = self.limit_bytes() as f64;
         // With another limit, the copies would take about the same share.
         let room_bytes = usable_bytes * (1.0 - budget.copies as f64 / budget.data.max(1) as f64);
         let room_bytes = (room_bytes - self.compression.bytes() as f64).max(0.0);
@@ -514,6 +499,7 @@ impl Keyspace {
         housekeeping |= !removals && is_worthwhile && guard.defrag_if_sparse();
 
         self.reports.renew(shard, &mut guard);
+        guard.publish_pinned_bytes(&self.pinned_bytes);
 
         // Eviction locks the shards of its victims, and this shard may be one of them.
         drop(guard);

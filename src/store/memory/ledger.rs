@@ -5,10 +5,9 @@
 //! write or tick corrects.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicI64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
 use larder_base::limits::READ_BYTES;
-use larder_base::slot::SLOT_COUNT;
 use larder_cache_policy::memory_budget::{Budget, Situation, UNLIMITED};
 
 /// Memory usage of the store in bytes. Writers change it, so it has its cache line for itself.
@@ -39,10 +38,10 @@ pub struct Ledger {
     /// Maintenance still evicts this much, but not below `drain_goal`.
     drain: AtomicI64,
     drain_goal: AtomicI64,
-    /// The hash slots in which this node can evict at the moment.
-    served_slots: AtomicI64,
-    /// With fewer of them, its own keys are [below their grant](Self::is_below_grant).
-    granted_slots: AtomicI64,
+    /// See [`Self::evictable_copies`].
+    evictable_copies: AtomicI64,
+    /// See [`Self::spared_age_ms`].
+    spared_age_ms: AtomicU64,
     /// A snapshot is being loaded. Its excess may go away at its end, so nothing drains it.
     pub(crate) is_loading: AtomicBool,
 }
@@ -51,7 +50,6 @@ impl Ledger {
     pub(crate) fn new(free_cells_min: usize) -> Self {
         Self {
             free_cells_min: free_cells_min as i64,
-            served_slots: AtomicI64::new(SLOT_COUNT as i64),
             ..Self::default()
         }
     }
@@ -144,25 +142,21 @@ impl Ledger {
         self.stray.store(bytes, Relaxed);
     }
 
-    /// Sets the number of hash slots in which this node can evict. Call it before slots leave or
-    /// pause, and after they have arrived.
-    pub fn set_served_slots(&self, slots: usize) {
-        self.served_slots.store(slots as i64, Relaxed);
+    /// The part of the copies that their primaries could evict.
+    pub fn evictable_copies(&self) -> i64 {
+        self.evictable_copies.load(Relaxed)
     }
 
-    /// Sets the number of served hash slots below which [`Self::is_below_grant`] holds.
-    pub fn set_granted_slots(&self, slots: i64) {
-        self.granted_slots.store(slots, Relaxed);
+    /// Sets [`Self::evictable_copies`].
+    pub fn set_evictable_copies(&self, bytes: i64) {
+        self.evictable_copies.store(bytes, Relaxed);
     }
 
-    /// Whether this node's own keys are below their least grant. The old keys are then other
-    /// nodes', so it evicts only when its overdraft is used up.
-    ///
-    /// It compares slots and not bytes, because a hand-over takes effect between two ticks of the
-    /// timer, and a few writes could empty a small database by then.
+    /// Another primary has older keys, so those below this age are *spared*: they are evicted only
+    /// when the overdraft is used up.
     #[inline]
-    pub fn is_below_grant(&self) -> bool {
-        self.served_slots.load(Relaxed) < self.granted_slots.load(Relaxed)
+    pub fn spared_age_ms(&self) -> u64 {
+        self.spared_age_ms.load(Relaxed)
     }
 
     /// Keeps the writes of clients from evicting for the bytes of a load.
@@ -180,27 +174,34 @@ impl Ledger {
         );
     }
 
-    /// Records this node's [debt](Budget::debt) at another node. The data stops growing until a
-    /// tick has passed without one.
-    pub fn add_pressure(&self, bytes: u64) {
+    /// Records this node's [debt](Budget::debt) at another node, and the age below which that
+    /// spares its keys. The data stops growing until a tick has passed without one.
+    pub fn add_pressure(&self, bytes: u64, spared_age_ms: u64) {
         if bytes == 0 {
             return;
         }
+
         let data = self.data_bytes();
-        if self
-            .pressure
-            .fetch_max(i64::try_from(bytes).unwrap_or(data).min(data), Relaxed)
-            == 0
-        {
+        let bytes = i64::try_from(bytes).unwrap_or(data).min(data);
+        if self.pressure.fetch_max(bytes, Relaxed) == 0 {
+            self.spared_age_ms.store(spared_age_ms, Relaxed);
             self.level
                 .fetch_min(self.budget().level_without_growth(), Relaxed);
+        } else {
+            self.spared_age_ms.fetch_min(spared_age_ms, Relaxed);
         }
     }
 
     /// Applies [`Budget::adjust`] to the `budget` that the situation was derived from. Call it from
     /// one thread, ten times a second.
     pub fn tick(&self, budget: Budget, situation: Situation) {
-        let adjustment = budget.adjust(situation, self.pressure.swap(0, Relaxed));
+        let pressure = self.pressure.swap(0, Relaxed);
+        if pressure == 0 {
+            self.spared_age_ms
+                .store(situation.own.spared_age_ms, Relaxed);
+        }
+
+        let adjustment = budget.adjust(situation, pressure);
         // A new limit or a load may have changed the level in between, and is more recent.
         if self
             .level
@@ -216,7 +217,7 @@ impl Ledger {
     /// The bytes that maintenance should free now; 0 or less for none.
     pub(crate) fn due_bytes(&self) -> i64 {
         let budget = self.budget();
-        if self.is_loading.load(Relaxed) || self.is_below_grant() {
+        if self.is_loading.load(Relaxed) {
             return budget.data - budget.data_max();
         }
 

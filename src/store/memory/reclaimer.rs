@@ -52,14 +52,9 @@ impl<'a> Reclaimer<'a> {
     /// Makes room for a client's write that will add about `wanted_bytes`.
     ///
     /// # Errors
-    /// No entry may be evicted, or none of the write's own database if that has outgrown a cluster
-    /// node.
+    /// No entry may be evicted.
     pub fn before_write(self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
-        let Self { keyspace, shard } = self;
-        if shard >= keyspace.shard_map().hash_shards() {
-            keyspace.shrink_database(shard, slices_for(wanted_bytes))?;
-        }
-
+        let keyspace = self.keyspace;
         let wanted = signed(wanted_bytes);
         let goal = keyspace.ledger.budget().goal_before_write(wanted);
         if self
@@ -71,15 +66,16 @@ impl<'a> Reclaimer<'a> {
 
         // As in Redis, `noeviction` refuses only the write after the one that passes the limit.
         let wanted = if keyspace.evicts() { wanted } else { 0 };
-        let is_admitted = keyspace
-            .ledger
+        self.admit_without_victim(wanted, 0)
+    }
+
+    /// `overdraft` is the excess that the taker may cause for good.
+    fn admit_without_victim(self, wanted: i64, overdraft: i64) -> Result<(), OutOfMemory> {
+        let ledger = &self.keyspace.ledger;
+        let is_admitted = ledger
             .budget()
-            .admits_without_victim(wanted, keyspace.evicts_any_key());
-        if is_admitted {
-            Ok(())
-        } else {
-            Err(OutOfMemory)
-        }
+            .admits_without_victim(wanted, ledger.evictable_copies() + overdraft);
+        is_admitted.then_some(()).ok_or(OutOfMemory)
     }
 
     /// As [`Self::before_write`], but without a victim it uses the overdraft. A full server holds
@@ -90,9 +86,7 @@ impl<'a> Reclaimer<'a> {
     pub fn before_restore(self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
         self.before_write(wanted_bytes).or_else(|full| {
             let budget = self.keyspace.ledger.budget();
-            let wanted = signed(wanted_bytes);
-            let outgrown = self.keyspace.outgrown_bytes(self.shard, wanted);
-            let fits = (budget.excess() + wanted).max(outgrown) <= budget.overdraft();
+            let fits = budget.excess() + signed(wanted_bytes) <= budget.overdraft();
             fits.then_some(()).ok_or(full)
         })
     }
@@ -130,7 +124,7 @@ impl<'a> Reclaimer<'a> {
     /// up.
     ///
     /// # Errors
-    /// It is, and no entry may be evicted.
+    /// It is, and neither this node nor a primary can make room.
     pub fn before_background_change(self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
         let budget = self.keyspace.ledger.budget();
         let wanted = if self.keyspace.evicts() {
@@ -141,6 +135,7 @@ impl<'a> Reclaimer<'a> {
         let goal = budget.limit + budget.overdraft() - wanted;
         self.down_to(goal, wanted_bytes, |victim| self.try_lock(victim))
             .map(drop)
+            .or_else(|_| self.admit_without_victim(wanted, budget.overdraft()))
     }
 
     /// As [`Self::before_background_change`], for keys that arrive in bulk. Until the timer drains
@@ -163,7 +158,14 @@ impl<'a> Reclaimer<'a> {
         if due_bytes <= 0 || !keyspace.evicts() || keyspace.needs_training(0) {
             return false;
         }
-        let goal = keyspace.ledger.data_bytes() - due_bytes;
+        let budget = keyspace.ledger.budget();
+        let spares_keys = keyspace.is_renewing_dictionary()
+            || keyspace.has_only_keys_after(keyspace.unspared_rank_max());
+        if spares_keys && budget.data <= budget.data_max() {
+            return false;
+        }
+
+        let goal = budget.data - due_bytes;
         let freed = self.down_to(goal, 0, |victim| self.try_lock(victim));
         freed
             .map(|bytes| keyspace.ledger.record_drained(bytes))
@@ -176,8 +178,8 @@ impl<'a> Reclaimer<'a> {
     }
 
     /// Reduces the data to `goal` for a taker of `wanted_bytes`, and returns the bytes of the
-    /// victims. A node that is [below its grant](super::ledger::Ledger::is_below_grant) uses its
-    /// overdraft first. `lock` returns `None` for a busy shard.
+    /// victims. It uses the overdraft before it evicts
+    /// [spared](super::ledger::Ledger::spared_age_ms) keys. `lock` returns `None` for a busy shard.
     pub(crate) fn down_to(
         self,
         goal: i64,
@@ -185,12 +187,6 @@ impl<'a> Reclaimer<'a> {
         lock: impl Fn(usize) -> Option<ShardGuard<'a>>,
     ) -> Result<i64, OutOfMemory> {
         let Self { keyspace, shard } = self;
-        // The primaries of the copies have the older keys, and will evict these under pressure.
-        let goal = if keyspace.ledger.is_below_grant() {
-            goal.max(keyspace.ledger.budget().data_max() - signed(wanted_bytes))
-        } else {
-            goal
-        };
         let excess_bytes = || keyspace.ledger.data_bytes() - goal;
         if excess_bytes() <= 0 {
             return Ok(0);
@@ -225,6 +221,11 @@ impl<'a> Reclaimer<'a> {
         };
 
         let mut search = VictimSearch::new(keyspace, self.fuller_shard(), signed(wanted_bytes));
+        let hard_goal = || keyspace.ledger.budget().data_max() - signed(wanted_bytes);
+        if keyspace.ledger.spared_age_ms() > 0 && goal < hard_goal() {
+            search.rank_max = keyspace.unspared_rank_max();
+        }
+
         let batch_bytes = (limit / BATCH_DIVISOR).min(SMALL_WRITE_BYTES as i64);
         let mut freed = 0;
         for _ in 0..slices {
@@ -237,6 +238,10 @@ impl<'a> Reclaimer<'a> {
                 // A busy shard may have evictable keys. The write proceeds, and a later eviction
                 // frees the memory.
                 None if search.has_skipped_shards() => break,
+                // Other primaries have older keys, and will evict these under pressure.
+                None if keyspace.has_only_keys_after(search.rank_max) => {
+                    return Ok(freed + self.down_to(hard_goal(), wanted_bytes, lock)?);
+                }
                 None => return without_victim(),
             }
         }

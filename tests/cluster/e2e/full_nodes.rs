@@ -201,6 +201,8 @@ fn the_next_owner_evicts_in_the_order_of_the_last_use() {
             replicas,
             "--gateway-port",
             "6380",
+            "--maxmemory-policy",
+            "allkeys-lru",
         ];
         let mut cluster = Cluster::start(2, &flags);
         cluster.wait_ok();

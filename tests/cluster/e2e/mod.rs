@@ -12,6 +12,7 @@ mod full_settings;
 mod gateway;
 mod health;
 mod huge_collections;
+mod kept_keys;
 mod large_slots;
 mod leader_pauses;
 mod lifecycle;

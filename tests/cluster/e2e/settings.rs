@@ -255,7 +255,7 @@ fn parameters_change_at_all_nodes_or_the_status_shows_the_difference() {
                 .line(&format!("CONFIG SET maxmemory-policy volatile-ttl {wrong}"))
                 .is_error()
         );
-        assert!(parameter(&cluster, 0, "maxmemory-policy").contains("allkeys-lru"));
+        assert!(parameter(&cluster, 0, "maxmemory-policy").contains("volatile-or-string-lru"));
     }
     client.check("CONFIG SET maxmemory-policy noeviction timeout 777", "OK");
     for number in 0..3 {

@@ -35,7 +35,7 @@ fn node_with_rules(policy: &str, rules: &str) -> EmbeddedServer {
         prefix_rule,
         ..Config::default()
     };
-    // The tests check exact shares, and an embedded server does not repeat a write that has to wait
+    // The tests check exact sizes, and an embedded server does not repeat a write that has to wait
     // for a dictionary.
     let node = EmbeddedServer::with_manual_clock(compression::with(config, compression::NEVER));
     node.hub.cluster.router.serve(&SlotSet::all());
@@ -127,10 +127,11 @@ fn a_database_uses_the_memory_that_is_free() {
 }
 
 #[test]
-fn a_database_without_victims_gets_oom_and_leaves_room_for_other_keys() {
+fn a_database_without_victims_fills_its_node_and_gets_oom() {
     for policy in ["noeviction", "volatile-lru"] {
         let mut node = node(policy);
-        assert!(write(&mut node, 1, "job", KEYS) > 0, "{policy}");
+        assert!(write(&mut node, 1, "job", 2 * KEYS) > 0, "{policy}");
+        assert!(percent_of_limit(&node, 1) >= 95, "{policy}");
         for line in ["RPUSH queue x", SCRIPT] {
             assert!(
                 node.line(line).to_string().starts_with("-OOM "),
@@ -144,17 +145,12 @@ fn a_database_without_victims_gets_oom_and_leaves_room_for_other_keys() {
             "{policy}"
         );
         assert_eq!(node.line("DEL job0").integer(), 1);
-        assert_eq!(
-            write(&mut node, 0, "page", KEYS / 40) + write(&mut node, 2, "job", KEYS / 16),
-            0,
-            "{policy}"
-        );
         assert_eq!(node.hub.keyspace.removals().evicted, 0, "{policy}");
     }
 }
 
 #[test]
-fn a_growing_database_takes_only_its_share_from_a_full_cache() {
+fn a_growing_database_displaces_an_idle_cache() {
     for policy in [
         "allkeys-lru",
         "allkeys-random",
@@ -163,27 +159,18 @@ fn a_growing_database_takes_only_its_share_from_a_full_cache() {
     ] {
         let mut node = node(policy);
         write(&mut node, 0, "page", KEYS);
-        let refused = write(&mut node, 1, "job", 2 * KEYS);
+        let refused = write(&mut node, 1, "job", 4 * KEYS);
         assert_eq!(refused > 0, policy.starts_with("volatile"), "{policy}");
-        assert!(
-            (49..=50).contains(&percent_of_limit(&node, 1)),
-            "{policy}: {}",
-            percent_of_limit(&node, 1)
-        );
-        assert!(
-            node.hub.keyspace.entries(0) > KEYS / 3,
-            "{policy}: {}",
-            node.hub.keyspace.entries(0)
-        );
-        assert_eq!(write(&mut node, 0, "more", KEYS / 10), 0, "{policy}");
+        let percent = percent_of_limit(&node, 1);
+        assert!(percent >= 90, "{policy}: {percent}");
     }
 }
 
 #[test]
 fn the_rules_of_a_database_hold_there_only() {
     let mut node = node_with_rules("allkeys-lru", "job DB 1 EVICT no\nk DB 2 TTL 60");
-    let stored = KEYS - write(&mut node, 1, "job", KEYS);
-    assert!((KEYS / 3..KEYS * 2 / 3).contains(&stored), "{stored}");
+    let stored = KEYS * 3 / 4;
+    assert_eq!(write(&mut node, 1, "job", stored), 0);
     assert_eq!(write(&mut node, 0, "job", 2 * KEYS), 0);
     assert_eq!(node.hub.keyspace.entries(1), stored);
     for (db, ttl) in [(0, -1), (2, 60), (3, -1)] {
@@ -208,17 +195,6 @@ fn the_reports_of_keys_name_their_database() {
         rule.contains(r#""db", 3,"#) && rule.contains(r#""keys", 7,"#),
         "{rule}"
     );
-}
-
-#[test]
-fn a_small_database_loses_no_keys_to_a_large_one() {
-    let mut node = node("allkeys-lru");
-    for round in 0..8 {
-        write(&mut node, 1, &format!("job{round}:"), KEYS / 4);
-        write(&mut node, 2, &format!("job{round}:"), 10);
-    }
-    assert!(node.hub.keyspace.removals().evicted > KEYS as u64);
-    assert_eq!(node.hub.keyspace.entries(2), 80);
 }
 
 #[test]
@@ -277,45 +253,54 @@ fn tag_of(table: &SlotTable, number: u8) -> String {
 }
 
 #[test]
-fn a_full_replica_stops_the_growth_of_a_database() {
-    let mut primary = node("noeviction");
-    write(&mut primary, 1, "job", KEYS * 5 / 8);
-    primary.hub.keyspace.ledger.add_pressure(1);
+fn pressure_evicts_no_key_that_is_younger_than_the_replica_says() {
+    let mut primary = node("allkeys-lru");
+    write(&mut primary, 1, "idle", 10);
+    write(&mut primary, 1, "session", 100);
+    primary.hub.clock.advance_ms(60_000);
+    read(&mut primary, 1, "session", 100);
+
+    let keyspace = Arc::clone(&primary.hub.keyspace);
+    keyspace.ledger.add_pressure(LIMIT_BYTES, 30_000);
     primary.hub.check_memory();
-    // A write may end a resize of the table, and so make room for others. So the number of refusals
-    // varies.
-    let before_bytes = primary.hub.keyspace.counted_bytes();
-    for number in 0..10 {
-        let has_grown = primary.hub.keyspace.counted_bytes() > before_bytes;
-        assert_eq!(
-            write(&mut primary, 1, &format!("more{number}:"), 1),
-            usize::from(has_grown)
-        );
+    let now_ms = primary.hub.clock.wall_ms();
+    for _ in 0..10 {
+        keyspace.maintain(0, now_ms, true);
     }
-    assert_eq!(write(&mut primary, 0, "page", 10), 0);
-    // The replica no longer reports.
-    primary.hub.check_memory();
-    assert_eq!(write(&mut primary, 1, "more", 10), 0);
+
+    assert_eq!(read(&mut primary, 1, "idle", 10), 0);
+    assert_eq!(read(&mut primary, 1, "session", 100), 100);
+    // The replica learns that the sessions are in use.
+    assert!(keyspace.oldest_age_ms(keyspace.all_shards(), now_ms) < Some(30_000));
 }
 
 #[test]
-fn the_primary_with_more_than_its_grant_frees_the_excess() {
-    for larger in [0, 1] {
+fn the_primary_with_the_oldest_keys_frees_the_excess() {
+    for (age_ms, pays_itself, is_pressed) in [
+        (Some(1_000), true, false),
+        (Some(59_000), true, true),
+        (Some(600_000), false, true),
+        (None, true, false),
+    ] {
         let mut node = node("allkeys-lru");
         let table = replicate_second_node(&node);
-        write(&mut node, 0, &tag_of(&table, larger), KEYS / 2);
-        write(&mut node, 0, &tag_of(&table, 1 - larger), KEYS / 4);
+        write(&mut node, 0, &tag_of(&table, 0), KEYS / 2);
+        write(&mut node, 0, &tag_of(&table, 1), KEYS / 4);
+        node.hub.clock.advance_ms(60_000);
+        node.hub.set_oldest_age(id(1), age_ms);
+
         let keyspace = &node.hub.keyspace;
         keyspace.set_limit_bytes(keyspace.counted_bytes() * 19 / 20);
         node.hub.check_memory();
         keyspace.maintain(0, node.hub.clock.wall_ms(), true);
-        assert_eq!(keyspace.removals().evicted > 0, larger == 0);
-        assert_eq!(node.hub.pressure_bytes(id(1)) > 1, larger == 1);
+
+        assert_eq!(keyspace.removals().evicted > 0, pays_itself, "{age_ms:?}");
+        assert_eq!(node.hub.pressure(id(1)).bytes > 1, is_pressed, "{age_ms:?}");
     }
 }
 
 #[test]
-fn a_node_that_serves_few_slots_leaves_the_eviction_to_the_other_primaries() {
+fn a_node_with_young_keys_leaves_the_eviction_to_the_other_primaries() {
     let mut node = node("allkeys-lru");
     let table = replicate_second_node(&node);
     write(&mut node, 0, &tag_of(&table, 1), KEYS * 3 / 4);
@@ -323,15 +308,14 @@ fn a_node_that_serves_few_slots_leaves_the_eviction_to_the_other_primaries() {
     write(&mut node, 0, &format!("{own}session"), 20);
     let keyspace = Arc::clone(&node.hub.keyspace);
     keyspace.set_limit_bytes(keyspace.counted_bytes());
+    node.hub.set_oldest_age(id(1), Some(60_000));
     node.hub.check_memory();
 
-    // Its other slots leave between two ticks of the timer.
-    keyspace.ledger.set_served_slots(1);
     assert_eq!(write(&mut node, 0, &format!("{own}job"), KEYS / 16), 0);
     node.hub.check_memory();
     keyspace.maintain(0, node.hub.clock.wall_ms(), true);
     assert_eq!(keyspace.removals().evicted, 0);
-    assert!(node.hub.pressure_bytes(id(1)) > 1);
+    assert!(node.hub.pressure(id(1)).bytes > 1);
 
     // If the other primary frees nothing, the bound on memory comes first.
     assert_eq!(write(&mut node, 0, &own, KEYS / 2), 0);
@@ -368,12 +352,17 @@ fn copies_never_take_the_last_room_from_clients() {
     let copy_bytes = keyspace.counted_bytes();
     for (percent, takes_copies) in [(110, true), (120, false)] {
         keyspace.set_limit_bytes(copy_bytes * 100 / percent);
+        node.hub.set_oldest_age(id(1), None);
         node.hub.check_memory();
         assert_eq!(
             keyspace.reclaimer(0).before_background_change(0).is_ok(),
             takes_copies
         );
-        assert!(node.hub.is_full_as_replica() && node.hub.pressure_bytes(id(1)) > 1);
+        assert!(node.hub.is_full_as_replica());
+
+        node.hub.set_oldest_age(id(1), Some(0));
+        node.hub.check_memory();
+        assert!(node.hub.pressure(id(1)).bytes > 1);
         assert_eq!(write(&mut node, 0, &tag_of(&table, 0), KEYS), 0);
         assert!(
             keyspace.counted_bytes() < copy_bytes * 105 / 100,
@@ -383,7 +372,7 @@ fn copies_never_take_the_last_room_from_clients() {
 }
 
 #[test]
-fn a_counter_outlives_its_page_in_a_database_that_has_outgrown_the_node() {
+fn a_counter_outlives_its_page_in_a_database_that_fills_the_node() {
     let mut node = node("allkeys-lru");
     write(&mut node, 1, "page", 100);
     for number in 0..100 {

@@ -227,6 +227,7 @@ impl Pair {
             sequence: MessageNumber(sequence),
             sent: SendTime::now(&replica.hub().clock),
             known_missing: 0,
+            oldest_age_ms: None,
             dictionary,
         };
         let messages = vec![message::encode(&header, payload)];

@@ -67,6 +67,8 @@ const UNREPLICATED: &[&str] = &["LarderHealthDegraded"];
 const LOST: &[&str] = &["LarderKeysLost"];
 /// The alert for a database that fills its node.
 const OUTGROWN: &[&str] = &["LarderDatabasesLarge"];
+/// The alert for keys of the spread database that are never evicted.
+const PINNED: &[&str] = &["LarderPinnedKeysLarge"];
 /// The alert for an application that needs a whole database.
 const MISPLACED: &[&str] = &["LarderCrossSlotRequests"];
 /// Alerts for certificates, files and logins.
@@ -98,6 +100,7 @@ pub const CAUSED: &[&[&str]] = &[
     UNREPLICATED,
     LOST,
     OUTGROWN,
+    PINNED,
     MISPLACED,
     INSECURE,
     ALONE,
@@ -728,6 +731,16 @@ fn the_alert_for_missing_replicas_fires() {
 #[test]
 #[ignore = "nightly: slow; rules.rs tests each alert with promtool"]
 fn the_alert_for_a_large_database_fires_before_its_writes_fail() {
+    fill_with_kept_keys(1, OUTGROWN);
+}
+
+#[test]
+#[ignore = "nightly: slow; rules.rs tests each alert with promtool"]
+fn the_alert_for_pinned_keys_fires_before_their_writes_fail() {
+    fill_with_kept_keys(0, PINNED);
+}
+
+fn fill_with_kept_keys(db: usize, alerts: &[&str]) {
     if !prometheus::is_installed() {
         return;
     }
@@ -737,8 +750,8 @@ fn the_alert_for_a_large_database_fires_before_its_writes_fail() {
     let mut client =
         Client::connect(SocketAddr::new(cluster.address(0).ip(), GATEWAY_PORT)).expect("a gateway");
     client.check("CONFIG SET maxmemory-policy volatile-lru", "OK");
-    client.check("SELECT 1", "OK");
-    for number in 0..280 {
+    client.check(&format!("SELECT {db}"), "OK");
+    for number in 0..500 {
         assert!(
             !client
                 .cmd(&["SET", &format!("job:{number}"), &noise(number, 100_000)])
@@ -746,8 +759,8 @@ fn the_alert_for_a_large_database_fires_before_its_writes_fail() {
         );
     }
     prometheus.watch(&ips(&cluster));
-    prometheus.wait_for_alerts(OUTGROWN);
-    client.check("DBSIZE", "280");
+    prometheus.wait_for_alerts(alerts);
+    client.check("DBSIZE", "500");
 }
 
 #[test]

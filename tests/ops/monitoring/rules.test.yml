@@ -539,7 +539,9 @@ tests:
       - {series: 'larder_node_info{job="larder", instance="a:9121", node="cache-a"}', values: '1x200'}
       - {series: 'up{job="larder", instance="b:9121"}', values: '1x200'}
       - {series: 'larder_node_info{job="larder", instance="b:9121", node="cache-b"}', values: '1x200'}
-      - {series: 'larder_memory_databases_unevictable_bytes{job="larder", instance="a:9121"}', values: '305+10x20'}
+      - {series: 'larder_memory_databases_unevictable_bytes{job="larder", instance="a:9121"}', values: '655+10x20'}
+      - {series: 'larder_memory_pinned_bytes{job="larder", instance="a:9121"}', values: '655+10x20'}
+      - {series: 'larder_memory_pinned_bytes{job="larder", instance="c:9121"}', values: '655+10x20'}
       - {series: 'larder_memory_max_bytes{job="larder", instance="a:9121"}', values: '1000x20'}
       - {series: 'up{job="larder", instance="c:9121"}', values: '1x200'}
       - {series: 'larder_node_info{job="larder", instance="c:9121", node="cache-c"}', values: '1x200'}
@@ -555,6 +557,7 @@ tests:
         eval_time: 12m
         exp_samples:
           - {labels: '{alertname="LarderDatabasesLarge", node="cache-a"}', value: 1}
+          - {labels: '{alertname="LarderPinnedKeysLarge", node="cache-c"}', value: 1}
   - name: evictions lower the hit ratio
     interval: 1m
     input_series:

@@ -187,6 +187,7 @@ fn the_metadata_of_a_node_is_frozen() {
             slots: 12,
         },
         database_keys: [(1, 14), (15, 16)].into(),
+        database_bytes: [(1, 1400), (15, 1600)].into(),
         totals: larder::hub::stats::cluster::NodeTotals {
             counters: [17, 18, 19, 20, 21],
             memory: [22, 23, 24, 25, 26],

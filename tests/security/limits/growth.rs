@@ -6,8 +6,6 @@ use support::compression::NEVER;
 use support::server::Server;
 
 const FULL: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
-const PINNED: &str =
-    "-OOM command not allowed when keys with EVICT no use more than 50% of 'maxmemory'.";
 /// Begins with a write that needs no memory, and then sets as many keys of 100 KB as `ARGV[1]`
 /// says.
 const WRITER: &str = "redis.call('DEL', 'other') for number = 1, ARGV[1] do \
@@ -34,40 +32,15 @@ fn write(client: &mut Client, prefix: &str, keys: usize) -> String {
 }
 
 #[test]
-fn results_count_towards_the_pinned_share_in_transactions_and_scripts() {
+fn scripts_cannot_take_pinned_keys_beyond_the_ceiling() {
     let server = start_uncompressed(&["--prefix-rule", "q: EVICT no"]);
     let mut client = server.connect();
-    client.check_all("SETRANGE q:first 9999999 x => 10000000\nSETRANGE page 6999999 x => 7000000");
-    let writes = [
-        "SETRANGE q:k 7000000 x",
-        "SETBIT q:k 56000000 1",
-        "BITOP NOT q:k page",
-        "COPY page q:k",
-    ];
-    for line in writes
-        .into_iter()
-        .chain(["RENAME page q:k", "APPEND q:first x"])
-    {
-        client.check(line, PINNED);
-        client.check_all(&format!(
-            "MULTI => OK\n{line} => QUEUED\nEXEC => [{PINNED}]"
-        ));
-        let script = "redis.call('DEL', 'other') return redis.call(unpack(ARGV))";
-        let reply = client
-            .line(&format!("EVAL \"{script}\" 0 {line}"))
-            .to_string();
-        assert!(reply.starts_with(PINNED), "{line}: {reply}");
-        client.check_all("EXISTS q:k => 0\nSTRLEN q:first => 10000000");
-    }
-    assert!(write(&mut client, "q:", 1000).starts_with(PINNED));
-    assert!(info(&mut client, "mem_pinned_bytes") < 17 << 20);
+    assert!(write(&mut client, "q:", 1000).starts_with(FULL));
 
-    // The share is used up, but a script that has begun still adds a little.
-    assert_eq!(write(&mut client, "q:small", 3), "\"done\"");
+    // A script that has begun still adds a little, but only up to the ceiling.
     let refused =
-        (0..100).position(|run| write(&mut client, &format!("q:{run}:"), 3).starts_with(PINNED));
-    assert!(refused.is_some() && info(&mut client, "mem_pinned_bytes") < 21 << 20);
-    client.check("SET page v", "OK");
+        (0..1000).position(|run| write(&mut client, &format!("q:{run}:"), 3).starts_with(FULL));
+    assert!(refused.is_some() && info(&mut client, "used_memory") < 50 << 20);
 }
 
 #[test]

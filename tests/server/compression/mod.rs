@@ -2,6 +2,7 @@
 //! reveal.
 
 mod elements;
+mod erasure;
 mod hashes;
 mod long_strings;
 mod room;
@@ -134,8 +135,7 @@ fn pinned_keys_are_refused_only_if_they_do_not_fit_compressed() {
     const ELEMENT_BYTES: usize = 50_000;
     let server = Server::start(&[SMALL_SERVER, &["--prefix-rule", "order: EVICT no"]].concat());
     let mut client = server.connect();
-    let keys = SMALL_LIMIT_BYTES / Kind::Order.value(0).len();
-    // The share of the pinned keys ends where the first training begins.
+    let keys = 2 * SMALL_LIMIT_BYTES / Kind::Order.value(0).len();
     client.send_raw(&Kind::Order.requests(0..keys));
     for _ in 0..keys {
         client.expect("OK");
@@ -143,16 +143,17 @@ fn pinned_keys_are_refused_only_if_they_do_not_fit_compressed() {
     assert_eq!(Kind::Order.verify(&mut client, 0..keys), keys);
 
     // Sets do not shrink.
-    let members = SMALL_LIMIT_BYTES * 5 / 8 / ELEMENT_BYTES;
+    let members = SMALL_LIMIT_BYTES / ELEMENT_BYTES;
     let mut replies = (0..members).map(|number| {
         let member = format!("{number:0>ELEMENT_BYTES$}");
         client.cmd(&["SADD", "order:set", &member])
     });
     let refusal = replies
         .find(|reply| reply.is_error())
-        .expect("the share is used up")
+        .expect("the memory is used up")
         .to_string();
-    assert!(refusal.contains("EVICT no"), "{refusal}");
+    assert!(refusal.starts_with("-OOM "), "{refusal}");
+    assert_eq!(Kind::Order.verify(&mut client, 0..keys), keys);
 }
 
 #[test]

@@ -37,9 +37,9 @@ class Pressure:
         self.random = random.Random(1)
         self.cumulative_weights = list(itertools.accumulate(rank**-ZIPF_EXPONENT for rank in range(1, PAGES + 1)))
 
-        settings = ["maxmemory", MAXMEMORY_BYTES, "maxmemory-policy", "allkeys-lru"]
+        settings = ["maxmemory", MAXMEMORY_BYTES]
         if self.is_redis:
-            settings += ["maxmemory-samples", REDIS_SAMPLES]
+            settings += ["maxmemory-policy", "allkeys-lru", "maxmemory-samples", REDIS_SAMPLES]
         for server in self.servers:
             reply = server.call("CONFIG", "SET", *settings)
             assert reply == b"+OK", reply

@@ -264,6 +264,7 @@ impl Share {
                         sent: SendTime::now(&self.hub.clock),
                         known_missing: stream.known_missing,
                         dictionary: stream.dictionary,
+                        oldest_age_ms: stream.oldest_age_ms(&self.hub, now),
                     };
                     link.enqueue(&message::encode(&header, payload))?;
                     has_more |= link.poll_flush(cx)?.is_ready() && payload.len() >= MESSAGE_BYTES;
@@ -417,7 +418,11 @@ impl LinkedStream {
         stream.replica_dictionary = acknowledgement.dictionary;
 
         let ledger = &hub.keyspace.ledger;
-        ledger.add_pressure(acknowledgement.pressure_bytes);
+        ledger.add_pressure(
+            acknowledgement.pressure_bytes,
+            acknowledgement.spared_age_ms,
+        );
+        stream.has_pressure = acknowledgement.pressure_bytes > 0;
         // Clients must be refused before the replies that wait for these messages make them send
         // more.
         hub.replication.set_full(self.to, acknowledgement.is_full);

@@ -196,6 +196,10 @@ impl ReplicaReceiver {
                 // The primary of a full replica sends no changes, and must learn all the same when
                 // there is room again.
                 () = async { sleep(PRESSURE_PERIOD).await }, if lacks_room => {}
+                // An idle primary may have the oldest keys.
+                () = self.hub.next_excess(), if !lacks_room => {
+                    lacks_room = self.hub.pressure(from.id).bytes > 0;
+                }
             }
             while let Some(body) = link.take_buffered()? {
                 messages.push(body);
@@ -300,12 +304,14 @@ impl ReplicaReceiver {
     }
 
     fn acknowledgement(&self, primary: &Primary, stream: &mut IncomingStream) -> Acknowledgement {
+        let pressure = self.hub.pressure(primary.process.id);
         Acknowledgement {
             attachment: stream.attachment.unwrap_or_default(),
             messages: stream.next_sequence,
             missing: stream.missing.clone(),
             first_missing: stream.first_missing,
-            pressure_bytes: self.hub.pressure_bytes(primary.process.id),
+            pressure_bytes: pressure.bytes,
+            spared_age_ms: pressure.spared_age_ms,
             is_full: self.hub.is_full_as_replica(),
             is_refused: stream.is_refused,
             dictionary: stream.dictionaries.next_name(&self.hub.keyspace),
@@ -329,6 +335,8 @@ impl ReplicaReceiver {
             return Ok(());
         }
 
+        self.hub
+            .set_oldest_age(primary.process.id, header.oldest_age_ms);
         let accepted = stream.follow(header).and_then(|()| {
             let batches = self.collect_batches(stream, header, &body.slice_ref(payload))?;
             let pushed = queue.push(primary.process.id, &mut stream.copies, batches);

@@ -1,10 +1,11 @@
 //! The messages of a stream: the changesets that go into the next one, and those that count as
 //! applied after an acknowledgement.
 
-use super::{KEEPALIVE, MESSAGE_BYTES, SentMessage, ShardPosition, ShareTime, Stream};
+use super::{AGE_PERIOD, KEEPALIVE, MESSAGE_BYTES, SentMessage, ShardPosition, ShareTime, Stream};
 use crate::replication::changesets::{ChangesetPart, PART_HEAD_BYTES, put_change};
 use crate::rpc::numbers::{ChangesetId, MessageNumber};
 use crate::task_yield::LOCK_WAIT;
+use larder_hub::Hub;
 use larder_store::keyspace::Keyspace;
 use larder_store::replication::changeset::{ChangesetNumber, ChangesetReader};
 use larder_store::shard_set::ShardSet;
@@ -84,7 +85,13 @@ impl Stream {
                 None => self.count_applied(&message.changesets),
             }
             self.is_caught_up |= is_idle;
-            if !is_idle || now < self.sent_at + KEEPALIVE {
+            // Under pressure, the keys may prove younger than the replica was told.
+            let period = if self.has_pressure {
+                AGE_PERIOD
+            } else {
+                KEEPALIVE
+            };
+            if !is_idle || now < self.sent_at + period {
                 return false;
             }
             // The message is a heartbeat, and its changesets have been counted above.
@@ -103,6 +110,17 @@ impl Stream {
         self.in_flight.push_back(message);
         self.next_sequence = self.next_sequence.next();
         true
+    }
+
+    /// The age of the oldest key that this node may evict in the shards of the replica's slots.
+    pub(crate) fn oldest_age_ms(&mut self, hub: &Hub, now: ShareTime) -> Option<u64> {
+        if now >= self.oldest_age.1 {
+            let age_ms = hub
+                .keyspace
+                .oldest_age_ms(self.slots.used, hub.clock.wall_ms());
+            self.oldest_age = (age_ms, now + AGE_PERIOD);
+        }
+        self.oldest_age.0
     }
 
     /// Adds the next changesets of a shard. Returns false if it is locked.

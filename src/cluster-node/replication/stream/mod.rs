@@ -32,6 +32,8 @@ pub const MESSAGE_BYTES: usize = 64 * 1024;
 /// Time without messages after which an empty one is sent, so that each side notices if the other
 /// is gone.
 const KEEPALIVE: Duration = Duration::from_secs(2);
+/// Time between two measurements of the oldest key, and between two messages under pressure.
+const AGE_PERIOD: Duration = Duration::from_millis(40);
 /// A stream without an acknowledgement for this long gets a new link.
 const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -104,6 +106,10 @@ pub(crate) struct Stream {
     pub(crate) dictionary: Option<DictionaryName>,
     /// The dictionary that the replica has named last.
     pub(crate) replica_dictionary: Option<DictionaryName>,
+    /// Whether the replica has asked for free memory in its last acknowledgement.
+    pub(crate) has_pressure: bool,
+    /// The last result of [`Stream::oldest_age_ms`], and the time until which it holds.
+    oldest_age: (Option<u64>, ShareTime),
     /// A changeset that continues in the next message, and its shard.
     split_changeset: Option<(usize, ChangesetReader)>,
     /// The shard with which the next message begins.

@@ -5,7 +5,6 @@ mod joining;
 
 use crate::acl;
 use crate::acl::check::{AclRequest, DenialContext};
-use crate::cache::rule_effects;
 use crate::cluster::gateway;
 use crate::core::context::WorkerLocal;
 use crate::core::registry::Command;
@@ -108,13 +107,9 @@ fn check_memory(
     }
 
     let bytes = args.span_bytes();
-    if worker.hub.keyspace.fills_pinned_share(bytes) {
-        check_pinned_keys(&worker.hub, session, command, args)?;
-    }
-
     if bytes >= SMALL_WRITE_BYTES {
         make_room_for_large(worker, session, command, args)?;
-    } else if worker.hub.keyspace.is_full_for(session.db) {
+    } else if worker.hub.keyspace.ledger.is_full() {
         evict(worker, session.db, command, args, 0)?;
     }
 
@@ -124,31 +119,6 @@ fn check_memory(
         bytes,
     );
     Ok(())
-}
-
-/// Rejects a write of pinned keys that have filled their share, unless compression makes room for
-/// it.
-#[cold]
-fn check_pinned_keys(
-    hub: &Hub,
-    session: &Session,
-    command: &Command,
-    args: Args<'_>,
-) -> Result<(), AdmitError> {
-    let Err(error) = rule_effects::reject_pinned_keys(hub, session, session.db, command, args)
-    else {
-        return Ok(());
-    };
-    hub.keyspace.require_compression();
-    if hub.keyspace.awaits_training_before_refusal() {
-        return Err(AdmitError::Wait(Wait::Memory));
-    }
-    hub.keyspace.sweep_for_pinned(args.span_bytes());
-    if hub.keyspace.exceeds_pinned_share(args.span_bytes()) {
-        Err(error.into())
-    } else {
-        Ok(())
-    }
 }
 
 /// Evicts keys for a large request, and claims its memory. Rejects it if that would pass the
@@ -220,14 +190,7 @@ fn evict(
     wanted_bytes: usize,
 ) -> Result<(), AdmitError> {
     let keyspace = &worker.hub.keyspace;
-    // The whole databases of a node leave the last eighth to other keys.
-    let is_bounded = keyspace.map_of(db).database_slot().is_some() && keyspace.is_full_for(db);
-    let spared_bytes = if is_bounded {
-        keyspace.ledger.budget().last_eighth() as usize
-    } else {
-        0
-    };
-    if keyspace.awaits_training(wanted_bytes + spared_bytes) {
+    if keyspace.awaits_training(wanted_bytes) {
         return Err(AdmitError::Wait(Wait::Memory));
     }
 
@@ -256,7 +219,9 @@ fn evict(
     }
 
     // A sweep that has freed nothing shows that the dictionary does not suit the latest values.
-    if outcome.is_err() && keyspace.awaits_training(wanted_bytes + spared_bytes) {
+    if outcome.is_err()
+        && (keyspace.awaits_training(wanted_bytes) || keyspace.awaits_training_before_refusal())
+    {
         return Err(AdmitError::Wait(Wait::Memory));
     }
     outcome.map_err(|_| Error::OutOfMemory.into())

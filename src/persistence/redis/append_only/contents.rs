@@ -50,12 +50,12 @@ fn apply(hub: &Arc<Hub>, path: &Path) -> anyhow::Result<()> {
     if let Ok(mut reader) = BatchReader::open(&file, ITEM_MAX_BYTES) {
         while reader.next_batch()?.is_some() {}
         snapshot_bytes = reader.position();
-        let loaded = load::load(hub, &file, snapshot_bytes, false);
+        let loaded = load::load(hub, &file, snapshot_bytes, load::Scope::RdbFile);
         if let Some(why) = loaded.error {
             bail!(why);
         }
         ensure!(
-            !hub.keyspace.is_full_for(0),
+            !hub.keyspace.ledger.is_full(),
             "its keys do not fit into the memory"
         );
     }

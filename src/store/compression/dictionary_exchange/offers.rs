@@ -19,6 +19,7 @@ use tracing::info;
 use super::field::DictionaryField;
 use crate::compression::codec::{Dictionary, DictionaryName, Encoder};
 use crate::compression::control::GAIN_MIN;
+use crate::compression::lifetime::{AGE_MAX_MS, age_ms};
 use crate::compression::shared::SharedState;
 use crate::compression::status::Mode;
 use crate::keyspace::Keyspace;
@@ -117,7 +118,9 @@ impl Keyspace {
             Mode::Auto | Mode::Yes => true,
             Mode::Always => state.has_numbers_for_test(),
         };
-        is_new && is_clean && is_wanted
+        let is_young =
+            state.mode == Mode::Always || age_ms(field.content, state.now_ms) < AGE_MAX_MS;
+        is_new && is_clean && is_wanted && is_young
     }
 
     /// Tests an offer against the present dictionary. It takes about 20 ms.

@@ -40,15 +40,20 @@ impl Dictionaries {
 }
 
 impl Keyspace {
-    /// All dictionaries, and the value of a [`DICTIONARY_FIELD`] for each. They have pieces of
-    /// deleted values, so they are only for this server's next process. The caller must hold no
-    /// lock.
+    /// All dictionaries, and the value of a [`DICTIONARY_FIELD`] for each. They may have pieces of
+    /// deleted values, so they are only for this server's next process, and a few values are saved
+    /// plain instead. The caller must hold no lock.
     pub fn saved_dictionaries(&self) -> (Dictionaries, Vec<Vec<u8>>) {
         // The values of a later dictionary would be saved plain, so a training that is under way
         // ends first.
         let _turn = self.compression.turn.lock();
+        self.visit_all_shards();
         let plain_bytes = self.plain_bytes();
         let state = self.compression.state.lock();
+        if state.has_few_values() && state.mode != Mode::Always {
+            return Default::default();
+        }
+
         let dictionaries = Dictionaries(state.dictionaries.each_ref().map(Weak::upgrade));
         let current = state
             .setting

@@ -3,6 +3,7 @@
 //! `LARDER_TEST_ROUNDS` sets the number of restarts in the tests that repeat them.
 
 mod attributes;
+mod crashes;
 mod database_transfers;
 mod databases;
 mod differential;

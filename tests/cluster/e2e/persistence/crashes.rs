@@ -1,0 +1,125 @@
+//! With `save`, a slot that has lost its last copy starts from its newest snapshot.
+
+use crate::e2e::health::{PORTS, gateway, larder};
+use support::client::Client;
+use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::documents::count;
+use support::kept_keys::{add_jobs, assert_jobs};
+
+const JOBS: usize = 500;
+const DATABASES: [usize; 2] = [0, 1];
+
+fn start(flags: &[&str]) -> Cluster {
+    let common = ["--dir", "{dir}", "--save", "1 1"];
+    let cluster = Cluster::start(3, &[PORTS, SHORT_TIMEOUT, &common, flags].concat());
+    cluster.wait_ok();
+    for db in DATABASES {
+        add_jobs(&mut connect(&cluster, db), JOBS);
+    }
+    cluster
+}
+
+fn connect(cluster: &Cluster, db: usize) -> Client {
+    let mut client = Client::connect(gateway(cluster, 0)).expect("a gateway");
+    client.check(&format!("SELECT {db}"), "OK");
+    client
+}
+
+/// Waits until each node has all its keys in a snapshot, without asking for one.
+fn wait_for_snapshots(cluster: &Cluster) {
+    cluster.wait("all changes are saved", || {
+        (0..3).all(|number| count(&mut cluster.connect(number), "rdb_changes_since_last_save") == 0)
+    });
+}
+
+fn crash(cluster: &mut Cluster, numbers: &[usize]) {
+    for &number in numbers {
+        cluster.kill(number);
+    }
+    for &number in numbers {
+        cluster.run(number, 3);
+    }
+    cluster.wait_ok();
+}
+
+#[track_caller]
+fn assert_all_jobs(cluster: &Cluster) {
+    for db in DATABASES {
+        assert_jobs(&mut connect(cluster, db), JOBS);
+    }
+}
+
+#[test]
+fn jobs_outlast_repeated_crashes_of_all_nodes() {
+    let mut cluster = start(&[]);
+    wait_for_snapshots(&cluster);
+
+    crash(&mut cluster, &[0, 1, 2]);
+    assert_all_jobs(&cluster);
+    cluster.wait("the status names the snapshots", || {
+        let status = larder(cluster.address(0), &["status"]).stdout;
+        ["restored", "database 1 with", " old"]
+            .iter()
+            .all(|part| status.contains(part))
+    });
+
+    crash(&mut cluster, &[2, 1, 0]);
+    assert_all_jobs(&cluster);
+
+    // The restored slots have replicas again.
+    cluster.kill(1);
+    cluster.wait_ok();
+    assert_all_jobs(&cluster);
+}
+
+#[test]
+fn a_live_copy_wins_over_a_snapshot() {
+    let mut cluster = start(&[]);
+    wait_for_snapshots(&cluster);
+    for number in 0..3 {
+        cluster
+            .connect(number)
+            .check("CONFIG SET save \"9000 1\"", "OK");
+    }
+    for db in DATABASES {
+        connect(&cluster, db).check("FLUSHDB", "OK");
+    }
+
+    for number in 0..3 {
+        crash(&mut cluster, &[number]);
+    }
+
+    for db in DATABASES {
+        connect(&cluster, db).check("DBSIZE", "0");
+    }
+}
+
+#[test]
+fn a_node_without_replicas_returns_from_its_snapshot() {
+    let mut cluster = start(&["--cluster-replicas", "0", "--cluster-failure-grace", "0"]);
+    wait_for_snapshots(&cluster);
+
+    let id = cluster.id(1);
+    cluster.kill(1);
+    cluster.wait("the node is absent", || {
+        cluster
+            .members(0)
+            .iter()
+            .any(|member| member.id == id && member.is_absent)
+    });
+    cluster.run(1, 3);
+    cluster.wait_ok();
+
+    assert_all_jobs(&cluster);
+}
+
+#[test]
+fn without_replicas_and_snapshots_a_crashed_node_gets_no_grace() {
+    let flags = ["--cluster-replicas", "0", "--cluster-failure-grace", "3600"];
+    let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &flags].concat());
+    cluster.wait_ok();
+
+    cluster.kill(1);
+
+    cluster.wait_ok();
+}
