@@ -37,6 +37,9 @@ pub const SMALL_WRITE_BYTES: usize = 4096;
 /// Each tick of the timer drains the excess divided by this. More would overshoot, because replicas
 /// follow with a delay.
 const DRAIN_DIVISOR: i64 = 4;
+/// Ticks for which the writes of an [overdrawn](Budget::is_overdrawn) node wait for the evictions
+/// of other primaries. Then they evict its own keys.
+pub const OVERDRAWN_TICKS_MAX: u64 = 10;
 /// Buffers come and go, so the data of a full node dips by up to its allowance divided by this.
 const DIP_DIVISOR: i64 = 8;
 /// A full node refuses new copies for this time, in which the nodes drop their surplus ones. Then
@@ -341,6 +344,11 @@ impl Budget {
     pub fn is_full_as_replica(&self, evictable: Option<i64>, evictable_copies: i64) -> bool {
         let tolerated = self.overdraft() / 2 + evictable_copies.min(self.margin() / 4);
         self.excess() > evictable.map_or(0, |evictable| evictable + tolerated)
+    }
+
+    /// Whether most of the overdraft is used. The rest is for changes that cannot wait.
+    pub fn is_overdrawn(&self) -> bool {
+        self.excess() > self.overdraft() - self.overdraft() / 4
     }
 
     /// The part of the lasting excess that a primary must free.

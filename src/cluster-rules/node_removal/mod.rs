@@ -15,6 +15,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use self::room::Departure;
 use super::health::with_verb;
 use super::id::NodeId;
 use super::slot_set::SlotSet;
@@ -128,7 +129,7 @@ impl Situation<'_> {
             Step::StopAny => self
                 .unfinished_work(None)
                 .or_else(|| self.harm_of_any_stop()),
-            Step::Drain(id) => self.harm_of_drain(self.table.member(id)?),
+            Step::Drain(id) => self.harm_of_drain(self.table.member(id)?, Departure::ForGood),
             Step::Recover => {
                 let lost = self
                     .table
@@ -247,7 +248,7 @@ impl Situation<'_> {
         members.iter().find_map(|member| {
             // A node without `dir` migrates its slots before it stops.
             if !member.has_dir {
-                return self.harm_of_drain(member);
+                return self.harm_of_drain(member, Departure::UntilRestart);
             }
             if SlotCounts::of(self.table, member.id).unreplicated > 0 {
                 let reason =
@@ -258,7 +259,7 @@ impl Situation<'_> {
         })
     }
 
-    fn harm_of_drain(&self, member: &Member) -> Option<Obstacle> {
+    fn harm_of_drain(&self, member: &Member, departure: Departure) -> Option<Obstacle> {
         if !self.is_up(member)
             || !self.has_quorum()
             || self.drain_targets(member.id).next().is_none()
@@ -268,7 +269,7 @@ impl Situation<'_> {
         let stays =
             |other: &Member| other.id != member.id && other.state != MembershipState::Draining;
         let shortfall = self
-            .shortfall(member.id)
+            .shortfall_of(member.id, departure)
             .map(|shortfall| Obstacle::harm(shortfall.to_string()));
         shortfall.or_else(|| self.loss_of_quorum(member, &self.next_voters(stays, Some(member.id))))
     }

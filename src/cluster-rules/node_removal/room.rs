@@ -13,6 +13,14 @@ const TOLERANCE_DIVISOR: u64 = 8;
 /// A node announces its memory or its keys again after a change of more than one part in this many.
 const ANNOUNCED_CHANGE_DIVISOR: u64 = 100;
 
+/// What follows when a node gives its slots away.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Departure {
+    ForGood,
+    /// It restarts without its keys. Full nodes wait for it before they replace its replicas.
+    UntilRestart,
+}
+
 /// Numbers of hash slots at a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotCounts {
@@ -92,13 +100,18 @@ impl Situation<'_> {
     /// The data that will not fit into the other nodes if a member drains, together with those that
     /// drain already. It includes the replicas that these nodes must then make.
     pub fn shortfall(&self, leaving: NodeId) -> Option<Shortfall> {
+        self.shortfall_of(leaving, Departure::ForGood)
+    }
+
+    pub(super) fn shortfall_of(&self, leaving: NodeId, departure: Departure) -> Option<Shortfall> {
         self.table
             .member(leaving)
             .filter(|member| self.is_up(member))?;
         let leaves =
             |member: &&Member| member.id == leaving || member.state == MembershipState::Draining;
         let targets = Vec::from_iter(self.drain_targets(leaving));
-        let keeps_all_replicas = targets.len() > usize::from(self.table.replicas);
+        let keeps_all_replicas =
+            departure == Departure::ForGood && targets.len() > usize::from(self.table.replicas);
         let mut copied = NodeMemory::default();
         let mut keys = 0u64;
         for member in self
@@ -114,7 +127,7 @@ impl Situation<'_> {
                 if keeps_all_replicas {
                     return whole;
                 }
-                // Each node that stays has a copy already, except of the slots without a replica.
+                // Only the slots without a replica are copied.
                 (u128::from(whole) * u128::from(slots.unreplicated) / u128::from(of.max(1))) as u64
             };
             let bytes = part(memory.used_bytes, slots.owned + slots.copied);

@@ -25,6 +25,13 @@ impl Keyspace {
         self.evicts() && self.lowest_bound() != NO_RANK
     }
 
+    /// Whether a write should be retried later, because it would evict a spared key, while other
+    /// primaries are about to evict older ones.
+    #[inline]
+    pub fn awaits_older_victims(&self) -> bool {
+        self.has_only_keys_after(self.unspared_rank_max()) && self.ledger.is_briefly_overdrawn()
+    }
+
     /// The highest rank that is not [spared](crate::memory::ledger::Ledger::spared_age_ms).
     #[inline]
     pub(crate) fn unspared_rank_max(&self) -> Rank {

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
 use larder_base::limits::READ_BYTES;
-use larder_cache_policy::memory_budget::{Budget, Situation, UNLIMITED};
+use larder_cache_policy::memory_budget::{Budget, OVERDRAWN_TICKS_MAX, Situation, UNLIMITED};
 
 /// Memory usage of the store in bytes. Writers change it, so it has its cache line for itself.
 #[derive(Debug, Default)]
@@ -42,6 +42,8 @@ pub struct Ledger {
     evictable_copies: AtomicI64,
     /// See [`Self::spared_age_ms`].
     spared_age_ms: AtomicU64,
+    /// The ticks since a write or a tick has last found the node not overdrawn.
+    overdrawn_ticks: AtomicU64,
     /// A snapshot is being loaded. Its excess may go away at its end, so nothing drains it.
     pub(crate) is_loading: AtomicBool,
 }
@@ -159,6 +161,17 @@ impl Ledger {
         self.spared_age_ms.load(Relaxed)
     }
 
+    /// Whether the overdraft is nearly used up, but not for so long that the other primaries seem
+    /// to free nothing.
+    pub(crate) fn is_briefly_overdrawn(&self) -> bool {
+        let ticks = self.overdrawn_ticks.load(Relaxed);
+        let is_overdrawn = self.budget().is_overdrawn();
+        if !is_overdrawn && ticks > 0 {
+            self.overdrawn_ticks.store(0, Relaxed);
+        }
+        is_overdrawn && ticks < OVERDRAWN_TICKS_MAX
+    }
+
     /// Keeps the writes of clients from evicting for the bytes of a load.
     pub(crate) fn lend(&self, bytes: i64) {
         self.level
@@ -195,6 +208,12 @@ impl Ledger {
     /// Applies [`Budget::adjust`] to the `budget` that the situation was derived from. Call it from
     /// one thread, ten times a second.
     pub fn tick(&self, budget: Budget, situation: Situation) {
+        if budget.is_overdrawn() {
+            self.overdrawn_ticks.fetch_add(1, Relaxed);
+        } else {
+            self.overdrawn_ticks.store(0, Relaxed);
+        }
+
         let pressure = self.pressure.swap(0, Relaxed);
         if pressure == 0 {
             self.spared_age_ms

@@ -116,7 +116,9 @@ fn a_backlog_takes_its_whole_node_and_keeps_its_replica() {
         cluster.run(number, 3);
     }
     cluster.wait("the queue is back", || {
-        (0..3).all(|number| cluster.serves_its_slots(number))
+        (0..3).all(|number| {
+            cluster.info(number, "cluster_state") == "ok" && cluster.serves_its_slots(number)
+        })
     });
     let mut worker = connect(&cluster, 1);
     worker.check("LLEN backlog", &jobs.to_string());

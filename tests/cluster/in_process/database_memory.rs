@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use larder::base::clock::BootTime;
 use larder::base::slot::slot_of;
+use larder::cache_policy::memory_budget::OVERDRAWN_TICKS_MAX;
 use larder::cache_policy::prefix_rules::definition::parse_lines;
 use larder::cluster_rules::routing::RoutingView;
 use larder::cluster_rules::slot_set::SlotSet;
@@ -311,13 +312,24 @@ fn a_node_with_young_keys_leaves_the_eviction_to_the_other_primaries() {
     node.hub.set_oldest_age(id(1), Some(60_000));
     node.hub.check_memory();
 
-    assert_eq!(write(&mut node, 0, &format!("{own}job"), KEYS / 16), 0);
+    assert_eq!(write(&mut node, 0, &format!("{own}job"), KEYS / 20), 0);
     node.hub.check_memory();
     keyspace.maintain(0, node.hub.clock.wall_ms(), true);
     assert_eq!(keyspace.removals().evicted, 0);
     assert!(node.hub.pressure(id(1)).bytes > 1);
 
-    // If the other primary frees nothing, the bound on memory comes first.
+    // If the other primary frees nothing, writes wait for a while. Then the bound on memory comes
+    // first.
+    for number in 0.. {
+        if keyspace.awaits_older_victims() {
+            break;
+        }
+        assert_eq!(write(&mut node, 0, &format!("{own}more{number}:"), 1), 0);
+        assert_eq!(keyspace.removals().evicted, 0);
+    }
+    for _ in 0..OVERDRAWN_TICKS_MAX {
+        node.hub.check_memory();
+    }
     assert_eq!(write(&mut node, 0, &own, KEYS / 2), 0);
     let budget = keyspace.ledger.budget();
     assert!(budget.excess() <= budget.overdraft() + budget.allowance());

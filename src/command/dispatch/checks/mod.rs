@@ -179,8 +179,8 @@ fn is_on_other_node(hub: &Hub, db: usize) -> bool {
         .is_some_and(|slot| !hub.cluster.router.serves(slot))
 }
 
-/// Evicts keys until a command can add `wanted_bytes`. The first such command may have to wait for
-/// a dictionary instead.
+/// Evicts keys until a command can add `wanted_bytes`. It may have to wait for a dictionary
+/// instead, or for the evictions of other nodes.
 #[inline(never)]
 fn evict(
     worker: &mut WorkerLocal,
@@ -190,7 +190,7 @@ fn evict(
     wanted_bytes: usize,
 ) -> Result<(), AdmitError> {
     let keyspace = &worker.hub.keyspace;
-    if keyspace.awaits_training(wanted_bytes) {
+    if keyspace.awaits_training(wanted_bytes) || keyspace.awaits_older_victims() {
         return Err(AdmitError::Wait(Wait::Memory));
     }
 
