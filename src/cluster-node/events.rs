@@ -51,10 +51,12 @@ pub(crate) async fn follow_tables(node: Arc<Node>) {
 
             let since = known_version(&node, &before, &table);
             for (version, lost) in lost_slots(&before, &table, since) {
-                let text = format!(
-                    "the cluster lost {}, because no node had a copy",
-                    keys.describe(&table, &lost, UNKNOWN_KEYS)
-                );
+                let slots = keys.describe(&table, &lost, UNKNOWN_KEYS);
+                let text = if node.hub().config.load().keeps_snapshots() {
+                    format!("no node had a copy of {slots}, so only their snapshots were left")
+                } else {
+                    format!("the cluster lost {slots}, because no node had a copy")
+                };
                 let event = Event::new(
                     format!("lost-{version}"),
                     node.clock().unix_time(),

@@ -107,8 +107,6 @@ pub struct SnapshotPaths {
     pub restart: PathBuf,
     /// The RDB file after a restart file has taken its place. No start loads it.
     pub outdated: PathBuf,
-    /// The RDB file that a node has found after a crash, for as long as slots may start from it.
-    pub recovery: PathBuf,
     /// An empty file, made by the single server that may save the restart file.
     pub owner: PathBuf,
 }
@@ -119,7 +117,6 @@ impl SnapshotPaths {
         Self {
             restart: with_suffix(&rdb, ".restart"),
             outdated: with_suffix(&rdb, ".outdated"),
-            recovery: with_suffix(&rdb, ".recovery"),
             owner: with_suffix(&rdb, ".owner"),
             rdb,
         }

@@ -184,6 +184,7 @@ pub fn save(hub: &Hub, recipient: Recipient, options: SaveOptions<'_>) -> anyhow
 
         let mut file = ReplacingFile::create(path, options.pace)?;
         let saved = write_snapshot(hub, &mut file, recipient, options)?;
+        node_snapshots::keep_unless_within(hub, &saved.slots);
         // Another server may have started in the meantime.
         file.commit_if(check_owner)?;
 

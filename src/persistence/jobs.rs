@@ -127,7 +127,7 @@ impl Jobs {
     fn run(mut self) {
         while !self.is_stopping.load(Ordering::Acquire) {
             self.start_save();
-            self.care.end_recovery(&self.hub);
+            self.care.remove_kept_files(&self.hub);
             self.start_senders();
             self.start_replication();
             self.hub

@@ -68,12 +68,12 @@ pub(crate) struct Loaded {
 }
 
 /// What a load takes from its file.
-#[derive(Clone, Copy)]
-pub(crate) enum Scope<'a> {
-    RdbFile,
-    RestartFile,
-    /// The keys of an RDB file that belong to these slots of a cluster.
-    Slots(&'a SlotSet),
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Scope<'a> {
+    /// Only such a file may have dictionaries.
+    pub is_restart_file: bool,
+    /// The slots of a cluster whose keys it takes; `None` for all.
+    pub slots: Option<&'a SlotSet>,
 }
 
 /// The parts of a file, in order.
@@ -139,7 +139,7 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, scope: Scope<'_>) ->
     // The dictionaries must come before any key. An RDB file may come from anywhere, so it gets no
     // bytes to the decoder, whatever its contents claim.
     for (name, value) in &head {
-        if matches!(scope, Scope::RestartFile) && name == DICTIONARY_FIELD.as_bytes() {
+        if scope.is_restart_file && name == DICTIONARY_FIELD.as_bytes() {
             dictionaries.add(value, Some(&hub.keyspace));
         }
     }
@@ -183,7 +183,9 @@ pub(crate) fn load(hub: &Arc<Hub>, file: &File, bytes: u64, scope: Scope<'_>) ->
     let mut loaded = loader.loaded.into_inner();
     // A clock that was ahead during the load has made keys expire, and no journal names these. So
     // the journals continue only if the clock has made no step.
-    if wall_offset_ms(hub).abs_diff(clock_offset_ms) < CLOCK_STEP_MIN_MS {
+    let has_stepped = wall_offset_ms(hub).abs_diff(clock_offset_ms) >= CLOCK_STEP_MIN_MS;
+    // Slots that start from an old snapshot continue no copy.
+    if !has_stepped && scope.slots.is_none() {
         restore_journals(hub, &mut loaded);
     }
     load_functions(hub, loaded)
@@ -264,14 +266,13 @@ fn read_head(file: &File, bytes: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
     fields
 }
 
-/// The time and the slots that an RDB file of Larder names. It reads only both ends.
+/// The time that one of Larder's files names, and the slots of which it has all keys. It reads only
+/// both ends.
 pub(crate) fn saved_slots(file: &File, bytes: u64) -> Option<SavedSlots> {
     let head = read_head(file, bytes);
-    let (_, time) = head
-        .iter()
-        .find(|(name, _)| name == TIME_FIELD.as_bytes())?;
+    let field = |wanted: &str| Some(&head.iter().find(|(name, _)| name == wanted.as_bytes())?.1);
 
-    // That field is the last item.
+    // The field of slots is among the last items.
     let end = bytes.checked_sub(section::END_BYTES as u64)?;
     let mut tail = FileRange {
         file,
@@ -293,9 +294,17 @@ pub(crate) fn saved_slots(file: &File, bytes: u64) -> Option<SavedSlots> {
     let (_, Item::Aux(_, ranges)) = batch.items().next()?.ok()? else {
         return None;
     };
+
+    // The snapshot of a shutdown also has copies that have missed changes.
+    let mut slots = parse_ranges(&ranges)?;
+    if let Some(node) = field(node_field::NAME) {
+        slots = slots.without(&SlotSet::from_ranges(
+            &node_field::decode(node).ok()?.outdated,
+        ));
+    }
     Some(SavedSlots {
-        saved_s: parse_number(time)?,
-        slots: parse_ranges(&ranges)?.to_ranges(),
+        saved_s: parse_number(field(TIME_FIELD)?)?,
+        slots: slots.to_ranges(),
     })
 }
 
@@ -440,7 +449,7 @@ impl<'a> Loader<'a> {
             match item? {
                 (db, Item::Key(_)) if db >= self.databases => skip(&format!("database {db}"), 1),
                 (db, Item::Key(key))
-                    if let Scope::Slots(slots) = self.scope
+                    if let Some(slots) = self.scope.slots
                         && !slots.contains(keyspace.map_of(db as usize).slot_of(&key.name)) => {}
                 (_, Item::Key(key)) if key.meta.has_expired(now_ms) => {
                     counts.expired_keys += 1;

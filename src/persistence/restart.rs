@@ -59,15 +59,18 @@ impl LoadedFile {
         keep(&self.path, None, problem);
     }
 
-    /// Removes a file that no process can use any more.
+    /// Removes a file with which no process can start any more. With `save`, it stays under another
+    /// name until the node has newer snapshots.
     ///
     /// The system frees its blocks when the returned handle is closed. That takes about a second
     /// for each gigabyte.
-    pub fn remove(self) -> Option<File> {
+    pub fn remove(self, hub: &Hub) -> Option<File> {
+        node_snapshots::keep(hub, &self.path);
         let handle = File::open(&self.path).ok();
         if let Err(error) = remove(&self.path) {
             warn!("cannot remove {}: {error}", self.path.display());
         }
+        node_snapshots::publish(hub);
         handle
     }
 }
@@ -220,14 +223,8 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
         return Ok(None);
     };
     if hub.cluster.is_enabled() && snapshot.node.is_none() {
-        let config = hub.config.load();
-        let has_slots = load::saved_slots(&snapshot.file, snapshot.bytes).is_some();
-        if let Some(paths) = config.snapshot_paths()
-            && config.keeps_snapshots()
-            && has_slots
-            && !snapshot.is_restart_file
-        {
-            node_snapshots::keep_for_recovery(&paths);
+        // Slots that have lost their last copy will start from it.
+        if !hub.saved_slots().is_empty() && !snapshot.is_restart_file {
             return Ok(None);
         }
 
@@ -238,10 +235,9 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
 
     let name = snapshot.path.display();
     info!("loading {name} ({})", human_memory(snapshot.bytes));
-    let scope = if snapshot.is_restart_file {
-        Scope::RestartFile
-    } else {
-        Scope::RdbFile
+    let scope = Scope {
+        is_restart_file: snapshot.is_restart_file,
+        slots: None,
     };
     let loaded = load::load(hub, &snapshot.file, snapshot.bytes, scope);
     let status = hub.persistence.status().load;

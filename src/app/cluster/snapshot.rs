@@ -155,7 +155,7 @@ impl LoadedSnapshot {
             ));
         } else {
             // This thread must go on installing slot tables.
-            let handle = self.file.remove();
+            let handle = self.file.remove(node.hub());
             spawn_blocking(move || drop(handle));
         }
     }

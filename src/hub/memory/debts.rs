@@ -22,6 +22,12 @@ use larder_store::keyspace::BACKGROUND_LOCK_WAIT;
 /// A primary that has been silent for so long will evict nothing. It outlasts two heartbeats.
 const AGE_LIFETIME: Duration = Duration::from_secs(6);
 
+/// After a change of the slot table, the ages may lack the keys that are between two primaries.
+const MOVE_TIME: Duration = Duration::from_secs(3);
+/// Meanwhile the oldest age falls by only one part in this many at each tick, so by half in a
+/// second.
+const AGE_DECAY_DIVISOR: u64 = 16;
+
 /// The keys of this node at the last measurement. Sizes are in bytes.
 #[derive(Debug, Default)]
 struct Holdings {
@@ -44,6 +50,11 @@ pub struct Debts {
     liabilities: BTreeMap<NodeId, Liability>,
     own: Liability,
     is_settled: bool,
+    /// The age of the oldest key of any holding.
+    oldest_ms: u64,
+    /// The version of the view, and the time until which slots count as moving.
+    version: u64,
+    moving_until: MonoTime,
 }
 
 /// What a primary has last said of the oldest key that it may evict.
@@ -96,6 +107,11 @@ impl Hub {
             Some(age_ms) => ages.insert(primary, ReportedAge { age_ms, at }),
             None => ages.remove(&primary),
         };
+    }
+
+    /// Whether no node is missing, and no slot or copy is moving.
+    pub fn is_settled(&self) -> bool {
+        self.process.debts.read().is_settled
     }
 
     /// Ends at the next tick at which this node is above its limit.
@@ -157,6 +173,12 @@ impl Hub {
     fn assign_liabilities(&self, debts: &mut Debts) {
         let keyspace = &self.keyspace;
         let now = self.clock.mono_time();
+        let version = self.cluster.router.view_version();
+        if std::mem::replace(&mut debts.version, version) != version || !debts.is_settled {
+            debts.moving_until = now + MOVE_TIME;
+        }
+        let is_moving = now < debts.moving_until;
+
         let mut ages = self.process.oldest_ages.lock();
         ages.retain(|_, reported| now.since(reported.at) < AGE_LIFETIME);
         let holding_of = |(primary, &bytes)| Holding {
@@ -171,7 +193,7 @@ impl Hub {
 
         let evicting = holdings
             .iter()
-            .filter(|other| other.oldest_age_ms.is_some());
+            .filter(|other| is_moving || other.oldest_age_ms.is_some());
         let copies: i64 = evicting.map(|other| other.bytes).sum();
         let unpinned = keyspace
             .counted_bytes()
@@ -185,8 +207,24 @@ impl Hub {
             bytes: debts.holdings.own_bytes,
             oldest_age_ms: keyspace.oldest_age_ms(keyspace.all_shards(), self.clock.wall_ms()),
         });
-        let mut liabilities = Liability::of_all(&holdings);
-        debts.own = liabilities.pop().unwrap_or_default();
+        let own = holdings.len() - 1;
+
+        // The keys that are between two primaries are as old as before, and nobody can evict them.
+        let fading_ms = debts.oldest_ms - debts.oldest_ms.div_ceil(AGE_DECAY_DIVISOR);
+        if is_moving && fading_ms > 0 {
+            holdings.push(Holding {
+                bytes: 0,
+                oldest_age_ms: Some(fading_ms),
+            });
+        }
+        debts.oldest_ms = holdings
+            .iter()
+            .filter_map(|it| it.oldest_age_ms)
+            .max()
+            .unwrap_or(0);
+
+        let liabilities = Liability::of_all(&holdings);
+        debts.own = liabilities[own];
         debts.liabilities = debts
             .holdings
             .copies

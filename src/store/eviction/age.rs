@@ -12,7 +12,12 @@ impl Keyspace {
     /// takes no lock.
     pub fn oldest_age_ms(&self, shards: ShardSet, now_ms: u64) -> Option<u64> {
         let bounds_of = |shard| QUEUES.map(|queue| self.reports.of(queue).of_shard(shard).bound);
-        let oldest = shards.into_iter().flat_map(bounds_of).min()?;
+        // The bound of a queue that is being rebuilt is 0, and says nothing.
+        let oldest = shards
+            .into_iter()
+            .flat_map(bounds_of)
+            .filter(|bound| *bound != 0)
+            .min()?;
 
         // The clock of an idle node has stood still.
         self.clock.follow(now_ms);

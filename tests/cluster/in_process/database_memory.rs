@@ -301,6 +301,24 @@ fn the_primary_with_the_oldest_keys_frees_the_excess() {
 }
 
 #[test]
+fn keys_that_are_between_two_primaries_do_not_make_young_ones_pay() {
+    let mut node = node("allkeys-lru");
+    let table = replicate_second_node(&node);
+    write(&mut node, 0, &tag_of(&table, 1), KEYS * 3 / 4);
+    write(&mut node, 0, &tag_of(&table, 0), 20);
+    let keyspace = &node.hub.keyspace;
+    keyspace.set_limit_bytes(keyspace.counted_bytes() * 19 / 20);
+
+    for age_ms in [Some(60_000), None, None] {
+        node.hub.set_oldest_age(id(1), age_ms);
+        node.hub.check_memory();
+        keyspace.maintain(0, node.hub.clock.wall_ms(), true);
+    }
+
+    assert_eq!(keyspace.removals().evicted, 0);
+}
+
+#[test]
 fn a_node_with_young_keys_leaves_the_eviction_to_the_other_primaries() {
     let mut node = node("allkeys-lru");
     let table = replicate_second_node(&node);
@@ -365,6 +383,9 @@ fn copies_never_take_the_last_room_from_clients() {
     for (percent, takes_copies) in [(110, true), (120, false)] {
         keyspace.set_limit_bytes(copy_bytes * 100 / percent);
         node.hub.set_oldest_age(id(1), None);
+        // The slots count as moving for some seconds after a new table.
+        node.hub.check_memory();
+        node.hub.clock.advance_ms(5_000);
         node.hub.check_memory();
         assert_eq!(
             keyspace.reclaimer(0).before_background_change(0).is_ok(),

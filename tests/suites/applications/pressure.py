@@ -37,9 +37,10 @@ class Pressure:
         self.random = random.Random(1)
         self.cumulative_weights = list(itertools.accumulate(rank**-ZIPF_EXPONENT for rank in range(1, PAGES + 1)))
 
-        settings = ["maxmemory", MAXMEMORY_BYTES]
+        policy = "allkeys-lru" if self.is_redis else "volatile-or-string-lru"
+        settings = ["maxmemory", MAXMEMORY_BYTES, "maxmemory-policy", policy]
         if self.is_redis:
-            settings += ["maxmemory-policy", "allkeys-lru", "maxmemory-samples", REDIS_SAMPLES]
+            settings += ["maxmemory-samples", REDIS_SAMPLES]
         for server in self.servers:
             reply = server.call("CONFIG", "SET", *settings)
             assert reply == b"+OK", reply

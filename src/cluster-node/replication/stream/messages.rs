@@ -113,11 +113,15 @@ impl Stream {
     }
 
     /// The age of the oldest key that this node may evict in the shards of the replica's slots.
+    /// While slots move, the replica may have keys of any shard.
     pub(crate) fn oldest_age_ms(&mut self, hub: &Hub, now: ShareTime) -> Option<u64> {
         if now >= self.oldest_age.1 {
-            let age_ms = hub
-                .keyspace
-                .oldest_age_ms(self.slots.used, hub.clock.wall_ms());
+            let shards = if hub.is_settled() {
+                self.slots.used
+            } else {
+                hub.keyspace.all_shards()
+            };
+            let age_ms = hub.keyspace.oldest_age_ms(shards, hub.clock.wall_ms());
             self.oldest_age = (age_ms, now + AGE_PERIOD);
         }
         self.oldest_age.0

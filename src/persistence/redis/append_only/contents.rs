@@ -50,7 +50,7 @@ fn apply(hub: &Arc<Hub>, path: &Path) -> anyhow::Result<()> {
     if let Ok(mut reader) = BatchReader::open(&file, ITEM_MAX_BYTES) {
         while reader.next_batch()?.is_some() {}
         snapshot_bytes = reader.position();
-        let loaded = load::load(hub, &file, snapshot_bytes, load::Scope::RdbFile);
+        let loaded = load::load(hub, &file, snapshot_bytes, load::Scope::default());
         if let Some(why) = loaded.error {
             bail!(why);
         }

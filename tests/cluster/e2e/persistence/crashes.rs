@@ -1,10 +1,12 @@
 //! With `save`, a slot that has lost its last copy starts from its newest snapshot.
 
+use std::fs;
+
 use crate::e2e::health::{PORTS, gateway, larder};
 use support::client::Client;
 use support::cluster::{Cluster, SHORT_TIMEOUT};
 use support::documents::count;
-use support::kept_keys::{add_jobs, assert_jobs};
+use support::kept_keys::{add_jobs, assert_jobs, run_each, write_each};
 
 const JOBS: usize = 500;
 const DATABASES: [usize; 2] = [0, 1];
@@ -42,6 +44,27 @@ fn crash(cluster: &mut Cluster, numbers: &[usize]) {
     cluster.wait_ok();
 }
 
+fn set_all(cluster: &Cluster, value: &str) {
+    for db in DATABASES {
+        write_each(
+            &mut connect(cluster, db),
+            &format!("HSET job:# data {value}"),
+            0..JOBS,
+        );
+    }
+}
+
+#[track_caller]
+fn assert_all(cluster: &Cluster, value: &str) {
+    for db in DATABASES {
+        let replies = run_each(&mut connect(cluster, db), "HGET job:# data", 0..JOBS);
+        let equal = replies
+            .iter()
+            .filter(|it| it.to_string() == format!("\"{value}\""));
+        assert_eq!(equal.count(), JOBS, "database {db}\n{}", cluster.output());
+    }
+}
+
 #[track_caller]
 fn assert_all_jobs(cluster: &Cluster) {
     for db in DATABASES {
@@ -70,6 +93,43 @@ fn jobs_outlast_repeated_crashes_of_all_nodes() {
     cluster.kill(1);
     cluster.wait_ok();
     assert_all_jobs(&cluster);
+}
+
+#[test]
+fn a_further_crash_restores_the_newest_snapshots_in_any_order() {
+    let mut cluster = start(&[]);
+    wait_for_snapshots(&cluster);
+    crash(&mut cluster, &[0, 1, 2]);
+    set_all(&cluster, "new");
+    wait_for_snapshots(&cluster);
+
+    cluster.kill(0);
+    cluster.kill(1);
+    cluster.run(1, 3);
+    cluster.wait("the first node has saved again", || {
+        cluster.last_output(1).contains(" saved ")
+    });
+    cluster.run(0, 3);
+    cluster.wait_ok();
+
+    assert_all(&cluster, "new");
+}
+
+#[test]
+fn a_crash_just_after_a_restart_keeps_what_the_stop_has_saved() {
+    let mut cluster = start(&["--save", "9000 1"]);
+    set_all(&cluster, "new");
+    cluster.stop_together(&[0, 1, 2]);
+    for number in 0..3 {
+        // No other snapshot can be written now.
+        fs::create_dir(cluster.dir(number).join("dump.rdb.tmp")).expect("a directory");
+        cluster.run(number, 3);
+    }
+    cluster.wait_ok();
+
+    crash(&mut cluster, &[0, 1, 2]);
+
+    assert_all(&cluster, "new");
 }
 
 #[test]
