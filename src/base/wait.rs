@@ -62,7 +62,7 @@ pub enum Wait {
     Script,
     /// Room in the queue of the script thread, or that thread's start of a script.
     ScriptThread,
-    /// Memory, which the training of a dictionary may free without an eviction.
+    /// Memory, which the training of a dictionary may free, or the evictions of another node.
     Memory,
     /// A running snapshot that lags behind the writes, for `WRITE_DELAY_MAX`.
     SnapshotLag,

@@ -99,6 +99,8 @@ pub struct Budget {
 pub struct Situation {
     /// That of this node's own keys.
     pub own: Liability,
+    /// Another primary would owe a part of an excess.
+    pub has_other_debtor: bool,
     /// No node is missing, and no slot or copy is moving, so an excess will not go away by itself.
     pub is_settled: bool,
     /// The policy evicts keys.
@@ -510,7 +512,7 @@ mod tests {
         fn the_timer_drains_exactly_the_excess_once_the_table_is_settled(mut budget in budgets(), is_settled: bool) {
             let before = budget.data;
             for _ in 0..300 {
-                let adjustment = budget.adjust(Situation { own: Liability::WHOLE, is_settled, evicts: true }, 0);
+                let adjustment = budget.adjust(Situation { own: Liability::WHOLE, has_other_debtor: false, is_settled, evicts: true }, 0);
                 budget.level = adjustment.level;
                 budget.data -= adjustment.drain;
             }

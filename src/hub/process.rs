@@ -12,7 +12,7 @@ use crate::memory::import_monitor::ImportMonitor;
 use crate::memory::resident::ResidentMemory;
 use larder_base::clock::UnixTime;
 use larder_base::lock::{Mutex, RwLock};
-use larder_cluster_rules::id::NodeId;
+use larder_cluster_rules::id::{ClusterId, NodeId};
 use larder_cluster_rules::snapshots::SavedSlots;
 
 /// Identity of this process, and settings that end with it.
@@ -32,6 +32,8 @@ pub struct ProcessState {
     pub(crate) excess: Notify,
     /// `None` until the first plan.
     pub(crate) planned_copies: RwLock<Option<PlannedCopies>>,
+    /// The cluster to which `dir` has belonged at the start.
+    pub stored_cluster: OnceLock<ClusterId>,
     /// See [`Hub::saved_slots`].
     pub saved_slots: Mutex<Vec<SavedSlots>>,
     /// Disables background work such as expiry, for tests (DEBUG PAUSE-CRON).
@@ -52,6 +54,7 @@ impl ProcessState {
             oldest_ages: Mutex::default(),
             excess: Notify::new(),
             planned_copies: RwLock::default(),
+            stored_cluster: OnceLock::new(),
             saved_slots: Mutex::default(),
             background_paused: AtomicBool::new(false),
         }

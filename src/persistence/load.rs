@@ -12,10 +12,13 @@ use std::thread;
 use std::time::Duration;
 
 use crate::node_field;
-use crate::save::{JOURNAL_FIELD, KEYS_FIELD, RESTART_HEAD_SECTIONS, SLOTS_FIELD, TIME_FIELD};
+use crate::save::{
+    CLUSTER_FIELD, JOURNAL_FIELD, KEYS_FIELD, RESTART_HEAD_SECTIONS, SLOTS_FIELD, TIME_FIELD,
+};
 use larder_base::clock::UnixTime;
 use larder_base::lock::Mutex;
 use larder_base::slot::{SLOT_COUNT, Slot};
+use larder_cluster_rules::id::ClusterId;
 use larder_cluster_rules::saved_node::SavedNode;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_cluster_rules::snapshots::SavedSlots;
@@ -266,11 +269,23 @@ fn read_head(file: &File, bytes: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
     fields
 }
 
-/// The time that one of Larder's files names, and the slots of which it has all keys. It reads only
-/// both ends.
-pub(crate) fn saved_slots(file: &File, bytes: u64) -> Option<SavedSlots> {
+/// The time that a snapshot names, and the slots of which it has all keys; `None` unless a node of
+/// this cluster has written it. It reads only both ends of the file.
+pub(crate) fn saved_slots(file: &File, bytes: u64, cluster: ClusterId) -> Option<SavedSlots> {
     let head = read_head(file, bytes);
     let field = |wanted: &str| Some(&head.iter().find(|(name, _)| name == wanted.as_bytes())?.1);
+
+    // The snapshot of a shutdown also has copies that have missed changes.
+    let (writer, outdated) = match field(node_field::NAME) {
+        Some(text) => {
+            let node = node_field::decode(text).ok()?;
+            (node.table.cluster.to_string().into_bytes(), node.outdated)
+        }
+        None => (field(CLUSTER_FIELD)?.clone(), Vec::new()),
+    };
+    if writer != cluster.to_string().as_bytes() {
+        return None;
+    }
 
     // The field of slots is among the last items.
     let end = bytes.checked_sub(section::END_BYTES as u64)?;
@@ -295,13 +310,7 @@ pub(crate) fn saved_slots(file: &File, bytes: u64) -> Option<SavedSlots> {
         return None;
     };
 
-    // The snapshot of a shutdown also has copies that have missed changes.
-    let mut slots = parse_ranges(&ranges)?;
-    if let Some(node) = field(node_field::NAME) {
-        slots = slots.without(&SlotSet::from_ranges(
-            &node_field::decode(node).ok()?.outdated,
-        ));
-    }
+    let slots = parse_ranges(&ranges)?.without(&SlotSet::from_ranges(&outdated));
     Some(SavedSlots {
         saved_s: parse_number(field(TIME_FIELD)?)?,
         slots: slots.to_ranges(),

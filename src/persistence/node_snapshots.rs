@@ -41,11 +41,15 @@ struct NodeSnapshot {
 }
 
 impl NodeSnapshot {
-    /// `None` if the file is missing, or does not name its slots.
-    fn open(path: PathBuf) -> Option<Self> {
+    /// `None` if the file is missing, or not of this cluster.
+    fn open(hub: &Hub, path: PathBuf) -> Option<Self> {
+        let present =
+            Some(hub.cluster.router.view().table.cluster).filter(|it| it.is_bootstrapped());
+        let cluster = present.or_else(|| hub.process.stored_cluster.get().copied())?;
+
         let file = open(&path).ok()?;
         let bytes = file.metadata().ok()?.len();
-        let saved = load::saved_slots(&file, bytes)?;
+        let saved = load::saved_slots(&file, bytes, cluster)?;
         Some(Self {
             path,
             file,
@@ -57,7 +61,7 @@ impl NodeSnapshot {
     /// The RDB file and the kept files, the newest first.
     fn all(hub: &Hub) -> Vec<Self> {
         let paths = rdb_path(hub).into_iter().chain(kept_paths(hub));
-        let mut all = Vec::from_iter(paths.filter_map(Self::open));
+        let mut all = Vec::from_iter(paths.filter_map(|path| Self::open(hub, path)));
         all.cold_sort_by_key(|snapshot| Reverse(snapshot.saved.saved_s));
         all
     }
@@ -141,9 +145,15 @@ pub(crate) fn keep(hub: &Hub, path: &Path) {
     }
 }
 
+/// Whether slots that have lost their last copy would start from the RDB file.
+pub(crate) fn may_restore_rdb_file(hub: &Hub) -> bool {
+    hub.config.load().keeps_snapshots()
+        && rdb_path(hub).is_some_and(|path| NodeSnapshot::open(hub, path).is_some())
+}
+
 /// Keeps the RDB file if it has other slots than those of the snapshot that is about to replace it.
 pub(crate) fn keep_unless_within(hub: &Hub, slots: &SlotSet) {
-    if let Some(old) = rdb_path(hub).and_then(NodeSnapshot::open)
+    if let Some(old) = rdb_path(hub).and_then(|path| NodeSnapshot::open(hub, path))
         && !old.slots().is_subset(slots)
     {
         keep(hub, &old.path);

@@ -121,7 +121,6 @@ pub fn find_snapshot(hub: &Hub, config: &Config) -> anyhow::Result<Option<Snapsh
     if config.dir.is_empty() && !config.save.0.is_empty() {
         warn!("save is ignored, because there is no directory for snapshots; set --dir");
     }
-    node_snapshots::publish(hub);
 
     let Some(paths) = config.snapshot_paths() else {
         return Ok(None);
@@ -219,12 +218,12 @@ fn check_writable(path: &Path) -> io::Result<()> {
 /// # Errors
 /// The file is intact but cannot be loaded whole, or is damaged and hides a restart file.
 pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option<RestoredNode>> {
+    node_snapshots::publish(hub);
     let Some(snapshot) = snapshot else {
         return Ok(None);
     };
     if hub.cluster.is_enabled() && snapshot.node.is_none() {
-        // Slots that have lost their last copy will start from it.
-        if !hub.saved_slots().is_empty() && !snapshot.is_restart_file {
+        if !snapshot.is_restart_file && node_snapshots::may_restore_rdb_file(hub) {
             return Ok(None);
         }
 

@@ -24,6 +24,8 @@ use larder_store::snapshot::walk::{SnapshotWalk, WalkStep, find_field_ttl_keys};
 
 /// The auxiliary field at the end of a file with its slots, as in `0-99 200-299`.
 pub const SLOTS_FIELD: &str = "larder-slots";
+/// The auxiliary field with the id of the cluster, in the snapshot of a running node.
+pub(crate) const CLUSTER_FIELD: &str = "larder-cluster";
 /// The auxiliary field of a restart file with its number of keys. That at its start is an upper
 /// bound.
 pub(crate) const KEYS_FIELD: &str = "larder-keys";
@@ -174,6 +176,9 @@ fn write_head(
     )?;
     if let Some((node, _)) = options.node {
         writer.field(node_field::NAME, node_field::encode(node).as_bytes())?;
+    } else if hub.cluster.is_enabled() {
+        let cluster = hub.cluster.router.view().table.cluster;
+        writer.field(CLUSTER_FIELD, cluster.to_string().as_bytes())?;
     }
     for (name, value) in fields {
         writer.field(name, value)?;

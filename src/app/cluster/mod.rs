@@ -151,6 +151,9 @@ pub(crate) fn prepare(
     let mut stored_table = SlotTable::default();
     if let Some(dir) = &settings.dir {
         stored_table = data_dir::check(dir, saved)?;
+        hub.process
+            .stored_cluster
+            .get_or_init(|| stored_table.cluster);
         losses::load(hub, dir)?;
     }
 

@@ -123,6 +123,7 @@ impl Hub {
     pub(super) fn tick_ledger(&self) {
         let mut situation = Situation {
             own: Liability::WHOLE,
+            has_other_debtor: false,
             is_settled: true,
             evicts: self.keyspace.evicts(),
         };
@@ -141,6 +142,7 @@ impl Hub {
                 && table.ranges.iter().all(|range| range.owner == range.target);
             self.assign_liabilities(&mut debts);
             situation.own = debts.own;
+            situation.has_other_debtor = debts.liabilities.values().any(|other| other.weight > 0);
             situation.is_settled = debts.is_settled;
         }
 

@@ -34,7 +34,7 @@ impl Keyspace {
     /// primaries are about to evict older ones.
     #[inline]
     pub fn awaits_older_victims(&self) -> bool {
-        self.has_only_keys_after(self.unspared_rank_max()) && self.ledger.is_briefly_overdrawn()
+        self.has_only_keys_after(self.unspared_rank_max()) && self.ledger.expects_relief()
     }
 
     /// The highest rank that is not [spared](crate::memory::ledger::Ledger::spared_age_ms).

@@ -42,6 +42,8 @@ pub struct Ledger {
     evictable_copies: AtomicI64,
     /// See [`Self::spared_age_ms`].
     spared_age_ms: AtomicU64,
+    /// See [`Situation::has_other_debtor`].
+    has_other_debtor: AtomicBool,
     /// The ticks since a write or a tick has last found the node not overdrawn.
     overdrawn_ticks: AtomicU64,
     /// A snapshot is being loaded. Its excess may go away at its end, so nothing drains it.
@@ -161,15 +163,14 @@ impl Ledger {
         self.spared_age_ms.load(Relaxed)
     }
 
-    /// Whether the overdraft is nearly used up, but not for so long that the other primaries seem
-    /// to free nothing.
-    pub(crate) fn is_briefly_overdrawn(&self) -> bool {
+    /// Whether the overdraft is nearly used up, and another primary is about to free some of it.
+    pub(crate) fn expects_relief(&self) -> bool {
         let ticks = self.overdrawn_ticks.load(Relaxed);
         let is_overdrawn = self.budget().is_overdrawn();
         if !is_overdrawn && ticks > 0 {
             self.overdrawn_ticks.store(0, Relaxed);
         }
-        is_overdrawn && ticks < OVERDRAWN_TICKS_MAX
+        is_overdrawn && ticks < OVERDRAWN_TICKS_MAX && self.has_other_debtor.load(Relaxed)
     }
 
     /// Keeps the writes of clients from evicting for the bytes of a load.
@@ -208,6 +209,8 @@ impl Ledger {
     /// Applies [`Budget::adjust`] to the `budget` that the situation was derived from. Call it from
     /// one thread, ten times a second.
     pub fn tick(&self, budget: Budget, situation: Situation) {
+        self.has_other_debtor
+            .store(situation.has_other_debtor, Relaxed);
         if budget.is_overdrawn() {
             self.overdrawn_ticks.fetch_add(1, Relaxed);
         } else {

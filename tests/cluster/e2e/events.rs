@@ -109,12 +109,13 @@ fn a_crash_is_one_warning_and_the_return_has_its_downtime() {
 
 #[test]
 #[ignore = "nightly"]
-fn a_crash_without_replicas_names_the_lost_slots() {
-    let mut cluster = start(&[
+fn a_failure_without_replicas_names_the_lost_slots() {
+    let cluster = start(&[
         SHORT_TIMEOUT,
         &["--cluster-replicas", "0", "--cluster-failure-grace", "1"],
     ]);
-    cluster.kill(2);
+    // A port that refuses connections would get no grace.
+    cluster.signal(2, "STOP");
     assert_one(
         &wait_for(&cluster, EventKind::Failed, Some(2)),
         "the cluster waits 1 s for its 5,46",

@@ -27,12 +27,14 @@ fn slots_start_empty_at_once_if_their_node_returns_without_keys() {
     for storage in [&[][..], &["--dir", "{dir}"]] {
         let (mut cluster, own) =
             start_without_replicas(&[storage, &["--cluster-failure-grace", "3600"]].concat());
-        cluster.kill(2);
+        // A port that refuses connections would get no grace.
+        cluster.signal(2, "STOP");
         let mut client = cluster.connect(0);
         cluster.wait("its slots wait", || {
             let reply = client.cmd(&["GET", &format!("key:{}", own[0])]).to_string();
             cluster.present_count(0) == 2 && reply.starts_with("-CLUSTERDOWN")
         });
+        cluster.kill(2);
         cluster.run(2, 3);
         cluster.wait_ok();
         assert_eq!(cluster.members(0).len(), 3);

@@ -43,6 +43,17 @@ fn wait_for_sweep(client: &mut Client) {
     });
 }
 
+/// A server that has compressed the responses of the first users, and then purged them.
+fn fill_and_purge(dir: &str) -> (Server, Client) {
+    let server = start(dir);
+    let mut client = server.connect();
+    cache(&mut client, "old:", 0, 25_000);
+    wait_for_sweep(&mut client);
+
+    client.line("PURGE PREFIX old:");
+    (server, client)
+}
+
 /// Stops a server, and counts the tokens of the first users in its files.
 fn tokens_after_stop(mut server: Server, dir: &str) -> usize {
     assert!(server.terminate().success(), "{}", server.output());
@@ -57,12 +68,7 @@ fn tokens_after_stop(mut server: Server, dir: &str) -> usize {
 #[test]
 fn a_dictionary_without_its_values_is_not_saved() {
     let (_dir, dir) = directory();
-    let server = start(&dir);
-    let mut client = server.connect();
-    cache(&mut client, "old:", 0, 25_000);
-    wait_for_sweep(&mut client);
-
-    client.line("PURGE PREFIX old:");
+    let (server, mut client) = fill_and_purge(&dir);
     wait_until("the keys are gone", || client.line("DBSIZE").integer() == 0);
     cache(&mut client, "new:", USERS, 100);
 
@@ -76,12 +82,8 @@ fn a_dictionary_without_its_values_is_not_saved() {
 #[test]
 fn a_dictionary_without_its_values_is_dropped() {
     let (_dir, dir) = directory();
-    let server = start(&dir);
-    let mut client = server.connect();
-    cache(&mut client, "old:", 0, 25_000);
-    wait_for_sweep(&mut client);
+    let (_server, mut client) = fill_and_purge(&dir);
 
-    client.line("PURGE PREFIX old:");
     client.advance_clock(60_000);
 
     wait_until("the dictionary is gone", || {

@@ -5,7 +5,9 @@ use std::fs;
 use crate::e2e::health::{PORTS, gateway, larder};
 use support::client::Client;
 use support::cluster::{Cluster, SHORT_TIMEOUT};
+use support::data::start_loaded;
 use support::documents::count;
+use support::files::directory;
 use support::kept_keys::{add_jobs, assert_jobs, run_each, write_each};
 
 const JOBS: usize = 500;
@@ -171,6 +173,26 @@ fn a_node_without_replicas_returns_from_its_snapshot() {
     cluster.wait_ok();
 
     assert_all_jobs(&cluster);
+}
+
+#[test]
+fn the_snapshot_of_another_server_is_kept_and_restores_no_slot() {
+    let mut cluster = Cluster::start(1, &["--dir", "{dir}", "--save", "1 1"]);
+    cluster.wait_ok();
+    cluster.kill(0);
+    let dir = cluster.dir(0).display().to_string();
+    let (other, path) = directory();
+    let server = start_loaded(&["--dir", &path]);
+    server
+        .connect()
+        .check_all("SET key single => OK\nSAVE => OK");
+    fs::copy(other.path().join("dump.rdb"), format!("{dir}/dump.rdb")).expect("a copy");
+
+    cluster.run(0, 1);
+    cluster.wait_ok();
+
+    cluster.connect(0).check("DBSIZE", "0");
+    assert!(cluster.dir(0).join("dump.rdb.original").exists());
 }
 
 #[test]

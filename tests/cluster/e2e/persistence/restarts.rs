@@ -185,13 +185,8 @@ fn a_snapshot_that_a_later_process_has_outdated_is_not_served() {
 #[test]
 #[ignore = "nightly"]
 fn a_snapshot_that_a_node_does_not_load_is_kept() {
-    let mut cluster = Cluster::start(1, &["--dir", "{dir}", "--save", "3600 1"]);
+    let mut cluster = Cluster::start(1, &["--dir", "{dir}"]);
     cluster.wait_ok();
-    assert!(
-        cluster.output().contains("save does not protect a cluster"),
-        "{}",
-        cluster.output()
-    );
     cluster
         .connect(0)
         .check_all("SET key value => OK\nSAVE => OK");
