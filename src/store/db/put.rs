@@ -11,6 +11,7 @@ use crate::compression::DetachedValue;
 use crate::compression::codec::BLOCK_BYTES_MAX;
 use crate::compression::compressor::goes_by_elements;
 use crate::entry::{self, AccessStats, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata, Queue};
+use crate::eviction::state::is_counter;
 use crate::expiry::hash_fields::next_field_expiry_ms;
 use crate::key::Key;
 use crate::key_observers::change::{Edit, KeyState};
@@ -248,7 +249,9 @@ impl Db {
             self.table.clock.touch(cell);
         }
 
-        self.follow_value(key, handle);
+        if is_counter(new.bytes) != (entry::queue(cell) == Queue::Pinned) {
+            self.follow_value(key, handle);
+        }
         if old_ms != expires_at_ms {
             self.reschedule_expiry(handle, old_ms, handle, expires_at_ms);
         }

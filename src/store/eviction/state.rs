@@ -30,20 +30,26 @@ const LARGE_ENTRY_BYTES: usize = 256 << 10;
 
 /// Whether a policy that evicts other entries keeps this one.
 #[inline(always)]
-fn is_kept_by_policy(policy: Policy, table: &EntryTable, handle: Handle) -> bool {
-    if entry::has_expiration(table.arena.cell(handle)) {
+fn is_kept_by_policy(policy: Policy, table: &EntryTable, cell: &[u8]) -> bool {
+    if entry::has_expiration(cell) {
         return false;
     }
     if policy != Policy::VolatileOrStringLru {
         return policy.is_volatile();
     }
 
-    match table.string(handle) {
+    match StoredString::of(cell, &table.objects, &table.compressed_values) {
         Some(StoredString::Compressed(_)) => false,
-        Some(StoredString::Inline(string)) => parse_i64(string).is_some(),
-        Some(StoredString::Shared(string)) => parse_i64(string).is_some(),
+        Some(StoredString::Inline(string)) => is_counter(string),
+        Some(StoredString::Shared(string)) => is_counter(string),
         None => true,
     }
+}
+
+/// Whether a string holds an integer.
+#[inline(always)]
+pub(crate) fn is_counter(string: &[u8]) -> bool {
+    parse_i64(string).is_some()
 }
 
 /// The eviction state of one database in one shard.
@@ -183,7 +189,7 @@ impl EvictionState {
     /// Whether the policy or a rule forbids the eviction of an entry.
     #[inline(always)]
     fn is_pinned(&self, table: &EntryTable, handle: Handle) -> bool {
-        is_kept_by_policy(self.policy, table, handle)
+        is_kept_by_policy(self.policy, table, table.arena.cell(handle))
             || self.pins_any && self.has_pinning_rule(table, handle)
     }
 
