@@ -250,6 +250,8 @@ fn only_the_next_process_gets_the_dictionary_and_only_until_a_flush() {
 #[test]
 fn the_dictionary_has_no_short_secret_of_one_key() {
     const KEYS: usize = 20_000;
+    /// These stay, because a dictionary without values is not saved.
+    const OTHERS: usize = 3_000;
     let secret = |number: usize| {
         format!(
             "{number},\"reset_code\":\"{}\"",
@@ -259,14 +261,14 @@ fn the_dictionary_has_no_short_secret_of_one_key() {
     let (_dir, dir) = directory();
     let mut server = start_loaded(&["--dir", &dir, "--compression", "yes"]);
     let mut client = server.connect();
-    for number in 0..KEYS {
+    for number in 0..KEYS + OTHERS {
         let value = format!(
             "{{\"user_id\":{},\"purpose\":\"password_reset\",\"channel\":\"email\",\"attempts\":0}}",
             secret(number)
         );
         client.cmd(&["SET", &Kind::Order.key(number), &value]);
     }
-    wait_until_compressed(&mut client, KEYS);
+    wait_until_compressed(&mut client, KEYS + OTHERS);
     Kind::Order.call_each(&mut client, 0..KEYS, "DEL", &[]);
     assert!(server.terminate().success());
     let path = format!("{dir}/dump.rdb.restart");
