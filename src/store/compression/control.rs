@@ -513,6 +513,7 @@ impl Keyspace {
         // The first bytes differ from the magic number of a trained dictionary.
         let content = [&[0; 8], &values[..values.len().min(TEST_DICTIONARY_BYTES)]].concat();
         let mut state = self.compression.state.lock();
+        let content = lifetime::dated(content, state.now_ms);
         // The mode may have changed since the tick, and no other one may have a dictionary with
         // whole values.
         if state.mode == Mode::Always
