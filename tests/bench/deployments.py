@@ -43,14 +43,14 @@ def wait_until(what, condition):
 
 
 @contextlib.contextmanager
-def redis_cluster(*flags, primaries=3):
+def redis_cluster(*flags, primaries=3, wrapper=()):
     """Primaries with a replica each. They are the first half of the servers."""
     with contextlib.ExitStack() as stack:
         flags = ["--bind", "127.0.0.1", "--cluster-enabled", "yes", "--repl-diskless-sync-delay", 0, *flags]
         nodes = []
         for _ in range(2 * primaries):
             folder = stack.enter_context(tempfile.TemporaryDirectory())
-            nodes.append(stack.enter_context(Server("redis-server", *flags, "--dir", folder, "--cluster-port", reserve_port())))
+            nodes.append(stack.enter_context(Server("redis-server", *flags, "--dir", folder, "--cluster-port", reserve_port(), wrapper=wrapper)))
         create = ["redis-cli", "--cluster", "create", *(node.address() for node in nodes), "--cluster-replicas", "1", "--cluster-yes"]
         subprocess.run(create, stdout=subprocess.DEVNULL, check=True)
         wait_until("the cluster is whole", lambda: all(b"cluster_state:ok" in node.connect().call("CLUSTER", "INFO") for node in nodes))

@@ -33,10 +33,16 @@ def reserve_port():
 
 
 class Client:
-    def __init__(self, port, host="127.0.0.1", source_host=None):
+    def __init__(self, port, host="127.0.0.1", source_host=None, tls=None):
         self.socket = socket.create_connection((host, port), source_address=source_host and (source_host, 0))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket)
         self.reader = self.socket.makefile("rb")
+
+    def close(self):
+        self.reader.close()
+        self.socket.close()
 
     def call(self, *words):
         self.socket.sendall(encode(*words))

@@ -48,6 +48,24 @@ pub fn report(complaints: Vec<String>) {
 }
 
 #[test]
+fn each_family_has_rows_in_the_wide_benchmark() {
+    let rows: String = include_str!("../bench/wide/rows.py")
+        .split_whitespace()
+        .collect();
+    let commands = families::table().all().iter();
+    let groups: HashSet<&str> = commands.map(|entry| entry.spec.group.name()).collect();
+
+    let missing = groups
+        .into_iter()
+        .filter(|group| !rows.contains(&format!("add(\"{group}\",")));
+    report(
+        missing
+            .map(|group| format!("tests/bench/wide/rows.py has no row of {group}"))
+            .collect(),
+    );
+}
+
+#[test]
 fn names_are_unique_and_found_in_any_case() {
     let mut seen = HashSet::new();
     for (at, entry) in families::table().all().iter().enumerate() {
