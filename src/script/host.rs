@@ -35,14 +35,14 @@ pub trait Host {
         max_bytes: usize,
     ) -> Result<(), ScriptAbort>;
 
-    /// Checks whether the script must end. The hook calls it at its [`pace`](crate::pace), and so
-    /// do long-running library functions. `heap_bytes` is the present memory of the interpreter.
+    /// Checks whether the script must end. The hook calls it at its [pace](crate::lua::pace), and
+    /// so do long-running library functions. `heap_bytes` is the present memory of the interpreter.
     ///
     /// # Errors
     /// The script must end.
     fn checkpoint(&mut self, heap_bytes: usize) -> Result<(), ScriptAbort>;
 
-    /// The monotonic time. The hook reads it every few instructions.
+    /// The monotonic time. The hook reads it, and so does each command.
     fn now_ns(&self) -> u64;
 
     /// Logs a line for `redis.log`.

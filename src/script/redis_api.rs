@@ -1,210 +1,212 @@
 //! The table `redis` (`redis.call`, `redis.log`, …), through which scripts and functions use the
 //! server.
 
-use std::rc::Rc;
-
-use mlua::{Error, Lua, LuaString, MultiValue, Table, Value, Variadic};
 use sha1::{Digest, Sha1};
 
-use crate::callback;
-use crate::convert::call_arguments;
-use crate::convert::resp_to_lua::{self, CommonStrings, LuaReply};
-use crate::failure::RaisedError;
+use crate::convert::call_arguments::{self, make_room};
+use crate::convert::resp_to_lua::{push_reply, push_wrapped};
+use crate::engine::LuaEnvironment;
+use crate::failure::{push_error_table, raise_reply};
 use crate::host::ScriptLogLevel;
-use crate::host_bridge::HostBridge;
-use crate::readonly_tables::error_table;
+use crate::host_bridge::{Exchange, KEPT_BUFFER_MAX_BYTES};
+use crate::lua::{Error, Functions, Result, Stack, Value};
 use larder_base::version::RedisVersion;
 use larder_resp::reply::Proto;
 
 /// All bits that `redis.set_repl` accepts.
-const REPL_ALL: i64 = 3;
-
-/// Creates the table. `functions` leaves out the members that only EVAL has.
-///
-/// # Errors
-/// Out of memory.
-pub fn table(lua: &Lua, bridge: &Rc<HostBridge>, functions: bool) -> Result<Table, Error> {
-    let api = lua.create_table()?;
-    add_commands(lua, bridge, &api)?;
-    add_settings(lua, bridge, &api)?;
-    add_values(lua, &api)?;
-
-    for (level, name) in ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"]
-        .into_iter()
-        .enumerate()
-    {
-        api.raw_set(name, level)?;
-    }
-    for (name, bits) in [
-        ("REPL_NONE", 0),
-        ("REPL_AOF", 1),
-        ("REPL_SLAVE", 2),
-        ("REPL_REPLICA", 2),
-        ("REPL_ALL", REPL_ALL),
-    ] {
-        api.raw_set(name, bits)?;
-    }
-
-    if !functions {
-        api.raw_set(
-            "replicate_commands",
-            callback::create(lua, |_, ()| Ok(true))?,
-        )?;
-        api.raw_set("breakpoint", callback::create(lua, |_, ()| Ok(false))?)?;
-        api.raw_set("debug", callback::create(lua, |_, ()| Ok(()))?)?;
-    }
-    Ok(api)
-}
-
-/// Adds the version that the server reports to the table.
-///
-/// # Errors
-/// Out of memory.
-pub fn add_version(api: &Table, version: RedisVersion) -> Result<(), Error> {
-    api.raw_set("REDIS_VERSION", version.to_string())?;
-    api.raw_set("REDIS_VERSION_NUM", version.number())
-}
-
-fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), Error> {
-    let common = Rc::new(CommonStrings::new(lua)?);
-    let own = Rc::clone(bridge);
-    let strings = Rc::clone(&common);
-    let call = callback::create_for_command(lua, move |lua, values| {
-        match command(lua, &own, &strings, &values)? {
-            LuaReply::Value(value) => Ok(value),
-            LuaReply::Error(line) => Err(RaisedError::Reply {
-                line,
-                from_command: true,
-            }
-            .into()),
-        }
-    })?;
-    api.raw_set("call", call)?;
-
-    let own = Rc::clone(bridge);
-    let pcall = callback::create_for_command(lua, move |lua, values| {
-        let table = match command(lua, &own, &common, &values) {
-            Ok(LuaReply::Value(value)) => return Ok(value),
-            Ok(LuaReply::Error(line)) => error_table(lua, &line, true)?,
-            Err(error) => match RaisedError::find(&error) {
-                Some(RaisedError::Reply { line, from_command }) => {
-                    error_table(lua, line, *from_command)?
-                }
-                _ => return Err(error),
-            },
-        };
-        Ok(Value::Table(table))
-    })?;
-    api.raw_set("pcall", pcall)?;
-
-    let own = Rc::clone(bridge);
-    let may_call = callback::create_for_command(lua, move |lua, values| {
-        call_arguments::stage(lua, &own, &values)?;
-        let answer = own.may_call();
-        own.release_buffers();
-        match answer? {
-            Some(allowed) => Ok(allowed),
-            None => Err(RaisedError::err(
-                "Invalid command passed to redis.acl_check_cmd()",
-            )),
-        }
-    })?;
-    api.raw_set("acl_check_cmd", may_call)
-}
-
-/// Runs a command and converts its reply.
-fn command(
-    lua: &Lua,
-    bridge: &Rc<HostBridge>,
-    common: &CommonStrings,
-    values: &MultiValue,
-) -> Result<LuaReply, Error> {
-    let converted = call_arguments::stage(lua, bridge, values).and_then(|()| {
-        bridge.call(lua)?;
-        let reply = bridge.reply.borrow();
-        bridge.with_room(lua, reply.len(), || {
-            resp_to_lua::read_reply(lua, &reply, common)
-        })
-    });
-    bridge.release_buffers();
-    converted
-}
-
-/// Adds `setresp`, `set_repl` and `log`.
-fn add_settings(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), Error> {
-    let own = Rc::clone(bridge);
-    let set_resp = callback::create(lua, move |lua, args: Variadic<Value>| {
-        let [version] = &args[..] else {
-            return Err(RaisedError::err("redis.setresp() requires one argument."));
-        };
-        let proto = match number(lua, version)? as i64 {
-            2 => Proto::Resp2,
-            3 => Proto::Resp3,
-            _ => return Err(RaisedError::err("RESP version must be 2 or 3.")),
-        };
-        own.set_resp(proto)
-    })?;
-    api.raw_set("setresp", set_resp)?;
-
-    let set_repl = callback::create(lua, |lua, args: Variadic<Value>| {
-        let [flags] = &args[..] else {
-            return Err(RaisedError::err("redis.set_repl() requires two arguments."));
-        };
-        if number(lua, flags)? as i64 & !REPL_ALL != 0 {
-            return Err(RaisedError::err(
-                "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
-            ));
-        }
-        Ok(())
-    })?;
-    api.raw_set("set_repl", set_repl)?;
-
-    let own = Rc::clone(bridge);
-    let log = callback::create(lua, move |lua, args: Variadic<Value>| {
-        let [level, _, ..] = &args[..] else {
-            return Err(RaisedError::err(LOG_ARGUMENTS));
-        };
-
-        let Some(level) = lua.coerce_number(level.clone())? else {
-            return Err(RaisedError::err(
-                "First argument must be a number (log level).",
-            ));
-        };
-        let level = match level as i64 {
-            0 => ScriptLogLevel::Debug,
-            1 => ScriptLogLevel::Verbose,
-            2 => ScriptLogLevel::Notice,
-            3 => ScriptLogLevel::Warning,
-            _ => return Err(RaisedError::err("Invalid log level.")),
-        };
-
-        let line = log_line(lua, &args[1..])?;
-        if own.is_open() {
-            own.log(level, &line)
-        } else {
-            Ok(())
-        }
-    })?;
-    api.raw_set("log", log)
-}
-
-const LOG_ARGUMENTS: &str = "redis.log() requires two arguments or more.";
-
+const REPL_ALL: u32 = 3;
+/// A long reply's values are likely to take up to this many times its bytes.
+const HEAP_BYTES_PER_REPLY_BYTE: usize = 3;
 /// Longest line of `redis.log`. The rest is replaced by [`LOG_CUT_MARK`].
 const LOG_LINE_MAX_BYTES: usize = 4096;
 const LOG_CUT_MARK: &[u8] = b"...";
+const WRONG_TYPE: &[u8] = b"ERR wrong number or type of arguments";
 
-/// Joins the strings and numbers among `words`.
-fn log_line(lua: &Lua, words: &[Value]) -> Result<Vec<u8>, Error> {
+const FUNCTIONS: &Functions = &[
+    ("call", |stack| with_exchange(stack, run_command)),
+    ("pcall", |stack| match with_exchange(stack, run_command) {
+        // The error table is the result.
+        Err(Error::Raised) if stack.last() == Value::Table => Ok(()),
+        outcome => outcome,
+    }),
+    ("acl_check_cmd", |stack| with_exchange(stack, check_command)),
+    ("setresp", set_resp),
+    ("set_repl", set_repl),
+    ("log", log),
+    ("status_reply", |stack| match only_string(stack) {
+        Some(_) => push_wrapped(stack, "ok", |stack| stack.push_copy(1)),
+        None => push_error_table(stack, WRONG_TYPE, false),
+    }),
+    ("error_reply", |stack| match only_string(stack) {
+        Some(text) => push_error_table(stack, &error_line(text), false),
+        None => push_error_table(stack, WRONG_TYPE, false),
+    }),
+    ("sha1hex", |stack| {
+        if stack.argument_count() != 1 {
+            return Err(raise_reply(stack, "wrong number of arguments"));
+        }
+        let text = stack.coerce_string(1)?.unwrap_or_default();
+        stack.push_string(sha1_hex(text))
+    }),
+];
+
+/// The members that only EVAL has.
+const SCRIPT_FUNCTIONS: &Functions = &[
+    ("replicate_commands", |stack| stack.push_boolean(true)),
+    ("breakpoint", |stack| stack.push_boolean(false)),
+    ("debug", |_| Ok(())),
+];
+
+const CONSTANTS: &[(&str, u32)] = &[
+    ("LOG_DEBUG", 0),
+    ("LOG_VERBOSE", 1),
+    ("LOG_NOTICE", 2),
+    ("LOG_WARNING", 3),
+    ("REPL_NONE", 0),
+    ("REPL_AOF", 1),
+    ("REPL_SLAVE", 2),
+    ("REPL_REPLICA", 2),
+    ("REPL_ALL", REPL_ALL),
+];
+
+/// Pushes the table.
+pub(crate) fn open(
+    stack: &mut Stack<'_>,
+    environment: LuaEnvironment,
+    version: RedisVersion,
+) -> Result {
+    let api = stack.push_library(FUNCTIONS)?;
+    if environment == LuaEnvironment::Scripts {
+        stack.set_functions(api, SCRIPT_FUNCTIONS, &[])?;
+    }
+
+    let version_number = [("REDIS_VERSION_NUM", version.number())];
+    for (name, number) in CONSTANTS.iter().chain(&version_number) {
+        stack.set_field(api, name, |stack| stack.push_number(f64::from(*number)))?;
+    }
+    stack.set_field(api, "REDIS_VERSION", |stack| {
+        stack.push_string(version.to_string())
+    })
+}
+
+/// Calls `work` with the call's arguments as a request.
+#[inline]
+fn with_exchange(
+    stack: &mut Stack<'_>,
+    work: impl FnOnce(&mut Stack<'_>, &mut Exchange) -> Result,
+) -> Result {
+    let mut exchange = stack.context().bridge.exchange.borrow_mut();
+    let outcome =
+        call_arguments::stage(stack, &mut exchange).and_then(|()| work(stack, &mut exchange));
+    exchange.clear();
+    outcome
+}
+
+/// Runs a command and pushes its reply. An error reply is raised.
+fn run_command(stack: &mut Stack<'_>, exchange: &mut Exchange) -> Result {
+    let context = stack.context();
+    context.count_long_step()?;
+    context.bridge.call(exchange, context.heap.room_bytes())?;
+
+    let reply = &exchange.reply;
+    if reply.len() <= KEPT_BUFFER_MAX_BYTES {
+        push_reply(stack, reply)?;
+    } else {
+        // A long reply takes its part of the limit until its values exist.
+        make_room(stack, reply.len() * HEAP_BYTES_PER_REPLY_BYTE)?;
+        context
+            .heap
+            .beside(reply.len(), || push_reply(stack, reply))?;
+    }
+    (!reply.starts_with(b"-")).ok_or(Error::Raised)
+}
+
+fn check_command(stack: &mut Stack<'_>, exchange: &mut Exchange) -> Result {
+    stack.context().count_long_step()?;
+    match stack.context().bridge.may_call(exchange)? {
+        Some(is_allowed) => stack.push_boolean(is_allowed),
+        None => Err(raise_reply(
+            stack,
+            "Invalid command passed to redis.acl_check_cmd()",
+        )),
+    }
+}
+
+/// The only argument as `lua_tonumber` reads it, which makes other values 0. `refusal` is the error
+/// for another number of arguments.
+fn only_integer(stack: &mut Stack<'_>, refusal: &str) -> Result<i64> {
+    if stack.argument_count() != 1 {
+        return Err(raise_reply(stack, refusal));
+    }
+    Ok(stack.coerce_number(1)?.unwrap_or(0.0) as i64)
+}
+
+fn only_string<'a>(stack: &Stack<'a>) -> Option<&'a [u8]> {
+    match stack.argument(1)? {
+        Value::String(text) if stack.argument_count() == 1 => Some(text),
+        _ => None,
+    }
+}
+
+fn set_resp(stack: &mut Stack<'_>) -> Result {
+    let proto = match only_integer(stack, "redis.setresp() requires one argument.")? {
+        2 => Proto::Resp2,
+        3 => Proto::Resp3,
+        _ => return Err(raise_reply(stack, "RESP version must be 2 or 3.")),
+    };
+    stack.context().bridge.set_resp(proto)
+}
+
+fn set_repl(stack: &mut Stack<'_>) -> Result {
+    let flags = only_integer(stack, "redis.set_repl() requires two arguments.")?;
+    if flags & !i64::from(REPL_ALL) != 0 {
+        return Err(raise_reply(
+            stack,
+            "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
+        ));
+    }
+    Ok(())
+}
+
+fn log(stack: &mut Stack<'_>) -> Result {
+    if stack.argument_count() < 2 {
+        return Err(raise_reply(
+            stack,
+            "redis.log() requires two arguments or more.",
+        ));
+    }
+
+    let level = match stack.coerce_number(1)?.map(|level| level as i64) {
+        Some(0) => ScriptLogLevel::Debug,
+        Some(1) => ScriptLogLevel::Verbose,
+        Some(2) => ScriptLogLevel::Notice,
+        Some(3) => ScriptLogLevel::Warning,
+        Some(_) => return Err(raise_reply(stack, "Invalid log level.")),
+        None => {
+            return Err(raise_reply(
+                stack,
+                "First argument must be a number (log level).",
+            ));
+        }
+    };
+
+    let line = log_line(stack)?;
+    stack.context().count_long_step()?;
+    stack.context().bridge.log(level, &line)
+}
+
+/// Joins the strings and numbers behind the log level.
+fn log_line(stack: &mut Stack<'_>) -> Result<Vec<u8>> {
     let mut line = Vec::new();
-    for (at, word) in words.iter().enumerate() {
-        let Some(text) = lua.coerce_string(word.clone())? else {
+    for position in 2..=stack.argument_count() {
+        let Some(text) = stack.coerce_string(position)? else {
             continue;
         };
-        if at > 0 {
+        if position > 2 {
             line.push(b' ');
         }
-        line.extend(text.as_bytes().iter().take(LOG_LINE_MAX_BYTES + 1));
+
+        line.extend(text.iter().take(LOG_LINE_MAX_BYTES + 1));
         if line.len() > LOG_LINE_MAX_BYTES {
             line.truncate(LOG_LINE_MAX_BYTES);
             line.extend_from_slice(LOG_CUT_MARK);
@@ -212,46 +214,6 @@ fn log_line(lua: &Lua, words: &[Value]) -> Result<Vec<u8>, Error> {
         }
     }
     Ok(line)
-}
-
-/// Reads a number as `lua_tonumber` does: other values are 0.
-fn number(lua: &Lua, value: &Value) -> Result<f64, Error> {
-    Ok(lua.coerce_number(value.clone())?.unwrap_or(0.0))
-}
-
-/// Adds `status_reply`, `error_reply` and `sha1hex`, which need no host.
-fn add_values(lua: &Lua, api: &Table) -> Result<(), Error> {
-    let status = callback::create(lua, |lua, args: Variadic<Value>| match only_string(&args) {
-        Some(text) => {
-            let table = lua.create_table()?;
-            table.raw_set("ok", text)?;
-            Ok(table)
-        }
-        None => error_table(lua, WRONG_TYPE, false),
-    })?;
-    api.raw_set("status_reply", status)?;
-    let error = callback::create(lua, |lua, args: Variadic<Value>| match only_string(&args) {
-        Some(text) => error_table(lua, &error_line(&text.as_bytes()), false),
-        None => error_table(lua, WRONG_TYPE, false),
-    })?;
-    api.raw_set("error_reply", error)?;
-    let sha1 = callback::create(lua, |lua, args: Variadic<Value>| {
-        let [text] = &args[..] else {
-            return Err(RaisedError::err("wrong number of arguments"));
-        };
-        let text = lua.coerce_string(text.clone())?;
-        lua.create_string(text.map_or_else(|| sha1_hex(b""), |text| sha1_hex(&text.as_bytes())))
-    })?;
-    api.raw_set("sha1hex", sha1)
-}
-
-const WRONG_TYPE: &[u8] = b"ERR wrong number or type of arguments";
-
-fn only_string(args: &[Value]) -> Option<&LuaString> {
-    match args {
-        [Value::String(text)] => Some(text),
-        _ => None,
-    }
 }
 
 /// The line of `redis.error_reply(text)`: a text of one word gets the code `ERR`.

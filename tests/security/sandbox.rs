@@ -59,32 +59,32 @@ fn a_kill_leaves_the_variables_of_a_function_alone() {
     client.check("FCALL late 0", "[1, 2, 3, 4]");
 }
 
-/// Counted from the top of the stack, the positions from 10,000 on mean Lua's registry, globals and
-/// upvalues.
+/// Counted from the top of the stack, the positions from 10,000 on would mean Lua's registry,
+/// globals and upvalues.
 #[test]
-fn functions_refuse_more_arguments_than_they_can_read() {
+fn functions_read_their_own_arguments_however_many() {
     let server = Server::start(&[]);
     let mut client = server.connect();
-    for function in [
-        "math.max",
-        "rawget",
-        "pairs",
-        "string.rep",
-        "cjson.encode",
-        "cjson.new().decode",
+    for (function, value, expected) in [
+        ("math.max", "'7'", "7"),
+        ("math.max", "false", "number expected, got boolean"),
+        ("rawget", "false", "table expected, got boolean"),
+        ("pairs", "false", "table expected, got boolean"),
+        ("string.rep", "2", "\"22\""),
+        ("cjson.encode", "false", "expected 1 argument"),
+        ("cjson.new().decode", "false", "expected 1 argument"),
     ] {
-        for count in [8001, 10_000, 10_002, 10_003] {
+        for count in [7950, 8001, 10_000, 10_002, 10_003] {
             let reply = eval(
                 &mut client,
-                &format!("return with({count}, false, {function})"),
+                &format!("return with({count}, {value}, {function})"),
             );
             assert!(
-                reply.contains("pass up to 7950 at a time"),
+                reply == expected || reply.starts_with('-') && reply.contains(expected),
                 "{function} with {count}: {reply}"
             );
         }
     }
-    assert_eq!(eval(&mut client, "return with(7950, '7', math.max)"), "7");
 }
 
 #[test]

@@ -113,14 +113,13 @@ fn long_steps_of_a_pattern_can_be_killed() {
     ]);
 }
 
-/// The call of a finalizer fails at the nesting limit. Lua would then run the error handler with
-/// its hook off.
+/// Lua's own `xpcall` may run the error handler with the hook off.
 #[test]
 fn an_error_handler_at_the_nesting_limit_can_be_killed() {
     let body = "for _ = 1, 100 do pcall(string.rep) end \
         xpcall(function() for _ = 1, 1e5 do local _ = {} end end, function() while true do end end)";
     assert_can_be_killed(&[&format!(
-        "{NEST} while true do nest(196, function() {body} end) end"
+        "{NEST} while true do nest(197, function() {body} end) end"
     )]);
 }
 
@@ -148,9 +147,9 @@ fn each_function_survives_a_full_heap() {
     let digest = client
         .cmd(&["SCRIPT", "LOAD", include_str!("full_heap.lua")])
         .text();
-    // A script starts at depth 2, and Lua's limit is 200. So the calls are at depths 2, 199
+    // A script starts at depth 1, and Lua's limit is 200. So the calls are at depths 1, 199
     // and 200.
-    for (depth, how) in [("0", "direct"), ("196", "pcall"), ("198", "direct")] {
+    for (depth, how) in [("0", "direct"), ("197", "pcall"), ("199", "direct")] {
         let mut replies = Vec::new();
         for (library, name) in names.split(' ').filter_map(|name| name.split_once('.')) {
             for case in ["1", "2", "3", "4", "5"] {
@@ -270,21 +269,23 @@ fn memory_outside_of_the_heap_does_not_add_up() {
     // The large table makes collections rare.
     let caught = "local kept, name = {}, ('x'):rep(60000) for at = 1, 2^17 do kept[at] = at end collectgarbage() \
         local function f() return _G[name] end for _ = 1, 3000 do pcall(f) end return 'done'";
-    let long_error =
-        "local name = ('x'):rep(2^20) for _ = 1, 400 do pcall(function() return _G[name] end) end";
+    let nested_results = "local long = ('x'):rep(2^20) .. 'y' \
+        local function f() return (long:gsub('y', f)) end return f()";
+    let long_error = "local name = ('x'):rep(2^20) for _ = 1, 400 do pcall(function() return _G[name] end) \
+        collectgarbage() end return 'done'";
     assert_bounded(&[
         (nested, "done"),
+        (nested_results, "not enough memory"),
         (caught, "done"),
-        (long_error, "more than 64 KB"),
+        (long_error, "done"),
     ]);
 }
 
-/// Caught errors leave garbage with finalizers, whose calls fail at the nesting limit.
 #[test]
-fn finalizers_do_not_interrupt_a_function_at_the_nesting_limit() {
+fn garbage_does_not_interrupt_a_function_at_the_nesting_limit() {
     let deep = "for _ = 1, 100 do pcall(string.find, 'x', 'x') pcall(redis.call, 'PING') end";
     let script = format!(
-        "{NEST} for _ = 1, 10 do for _ = 1, 1000 do pcall(string.rep) end nest(196, function() {deep} end) end \
+        "{NEST} for _ = 1, 10 do for _ = 1, 1000 do pcall(string.rep) end nest(197, function() {deep} end) end \
         return 'done'"
     );
     assert_bounded(&[(&script, "done")]);

@@ -52,7 +52,36 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
 /// Parses a double: decimal digits with an optional sign, point and exponent, or `inf`/`infinity`
 /// in any case. Rejects spaces, NaN, hexadecimal numbers, overflow to infinity and underflow to
 /// zero.
+#[inline]
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
+    parse_short_decimal(text).or_else(|| parse_any_f64(text))
+}
+
+/// Parses the usual form of a score: digits with a point, few enough to be an exact double. One
+/// division by an exact power of ten then rounds correctly.
+#[inline]
+fn parse_short_decimal(text: &[u8]) -> Option<f64> {
+    const POWERS: [f64; 17] = [
+        1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16,
+    ];
+    if text.len() > POWERS.len() || !text.first()?.is_ascii_digit() {
+        return None;
+    }
+
+    let mut mantissa = 0;
+    let mut point = None;
+    for (at, byte) in text.iter().enumerate() {
+        match byte.wrapping_sub(b'0') {
+            digit @ ..=9 => mantissa = mantissa * 10 + i64::from(digit),
+            _ if *byte == b'.' && point.is_none() => point = Some(at),
+            _ => return None,
+        }
+    }
+    let decimals = point.map_or(0, |at| text.len() - 1 - at);
+    (mantissa < 1 << f64::MANTISSA_DIGITS).then(|| mantissa as f64 / POWERS[decimals])
+}
+
+fn parse_any_f64(text: &[u8]) -> Option<f64> {
     if text.is_empty() || text.len() >= DOUBLE_TEXT_MAX {
         return None;
     }
@@ -148,7 +177,16 @@ impl DoubleText {
 
     /// Formats the shortest digits `d₁…dₙ × 10^scale` of a finite, non-zero value.
     fn format_shortest(&mut self, value: f64) {
-        let (digits, count, scale) = shortest_digits(value.abs());
+        // Most scores have a few decimals, and then ryu's text is Redis's.
+        let mut buffer = ryu::Buffer::new();
+        let text = buffer.format_finite(value).as_bytes();
+        let decimals = text.iter().rev().take_while(|byte| byte.is_ascii_digit());
+        let decimals = decimals.count();
+        if decimals < 7 && text[text.len() - decimals - 1] == b'.' {
+            return self.push(text);
+        }
+
+        let (digits, count, scale) = digits_of(text.strip_prefix(b"-").unwrap_or(text));
         let digits = &digits[..count];
         // The exponent in scientific notation.
         let exponent = scale + count as i32 - 1;
@@ -187,16 +225,19 @@ impl DoubleText {
 
 /// The shortest digits of a finite positive double: `(digits, count, scale)`, where the last digit
 /// counts 10^`scale`.
-fn shortest_digits(value: f64) -> ([u8; DOUBLE_DIGITS_MAX], usize, i32) {
-    let mut buffer = ryu::Buffer::new();
-    let text = buffer.format_finite(value);
-    let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
-    let mut scale: i32 = exponent.parse().unwrap_or(0);
+pub fn shortest_digits(value: f64) -> ([u8; DOUBLE_DIGITS_MAX], usize, i32) {
+    digits_of(ryu::Buffer::new().format_finite(value).as_bytes())
+}
+
+/// As [`shortest_digits`], from ryu's text.
+fn digits_of(text: &[u8]) -> ([u8; DOUBLE_DIGITS_MAX], usize, i32) {
+    let (mantissa, exponent) = text.split_at(text.iter().take_while(|byte| **byte != b'e').count());
+    let mut scale = exponent.get(1..).and_then(parse_i64).unwrap_or(0) as i32;
     let mut digits = [0; DOUBLE_DIGITS_MAX];
     let mut count = 0;
     let mut zeros = 0;
     let mut after_point = false;
-    for byte in mantissa.bytes() {
+    for &byte in mantissa {
         if byte == b'.' {
             after_point = true;
             continue;
@@ -220,6 +261,13 @@ fn shortest_digits(value: f64) -> ([u8; DOUBLE_DIGITS_MAX], usize, i32) {
 mod tests {
     use super::{DoubleText, IntegerText, parse_f64, parse_i64, parse_u64};
     use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
+
+    proptest! {
+        #[test]
+        fn short_decimals_parse_as_all_others_do(text in "[0-9]{1,17}[.]?[0-9.]{0,9}") {
+            prop_assert_eq!(parse_f64(text.as_bytes()), text.parse().ok());
+        }
+    }
 
     #[test]
     fn integers_parse_as_in_redis() {

@@ -158,8 +158,16 @@ fn find_and_run(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         };
 
         let mut reply = cache.reply.take();
-        let (engine, code) = cache.code(&script)?;
-        let result = run_on_engine(cx, engine, &code, input, args, permissions, &mut reply);
+        let engine = cache.last_engine().ok_or(Error::NoScript)?;
+        let result = run_on_engine(
+            cx,
+            engine,
+            script.code,
+            input,
+            args,
+            permissions,
+            &mut reply,
+        );
         cache.reply = reply;
         result
     })
@@ -211,7 +219,7 @@ pub fn remember(hub: &Hub, worker: &mut WorkerState, body: &[u8]) {
 pub(crate) fn run_on_engine(
     cx: &mut Cx<'_>,
     engine: &mut Engine,
-    code: &CompiledCode,
+    code: CompiledCode,
     input: RunInput<'_>,
     args: Args<'_>,
     permissions: ScriptPermissions,
@@ -250,7 +258,7 @@ pub(crate) fn run_on_engine(
 fn count_stopped(
     cx: &Cx<'_>,
     stopped: Option<run_control::ScriptStopReason>,
-    outcome: &Result<ReturnValue, Failure>,
+    outcome: &Result<ReturnValue<'_>, Failure>,
 ) {
     let stats = &cx.worker.stats;
     let counter = match stopped {
@@ -262,7 +270,11 @@ fn count_stopped(
 }
 
 /// Writes the script's result, and counts those `errors` of its commands that are not part of it.
-fn write_outcome(cx: &mut Cx<'_>, outcome: Result<ReturnValue, Failure>, mut errors: CaughtErrors) {
+fn write_outcome(
+    cx: &mut Cx<'_>,
+    outcome: Result<ReturnValue<'_>, Failure>,
+    mut errors: CaughtErrors,
+) {
     let is_error = match outcome {
         Ok(returned) => returned.write(cx.reply, &mut |line| errors.pass_on(line)),
         Err(failure) => {

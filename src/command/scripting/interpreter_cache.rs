@@ -14,9 +14,8 @@ use larder_hub::scripting::script_cache::{Script, ScriptDigest};
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 use larder_script::engine::{CompiledCode, Engine, LuaEnvironment};
-use larder_script::failure::Failure;
 use larder_script::functions::flags::ScriptFlags;
-use larder_script::redis_api::{add_version, sha1_hex};
+use larder_script::redis_api::sha1_hex;
 
 /// Compiled scripts per worker. A new interpreter replaces one that has as many.
 const COMPILED_MAX: usize = 2048;
@@ -34,8 +33,7 @@ pub(crate) struct CompiledScript {
     /// The script's SHA1 in hexadecimal.
     pub name: Box<str>,
     pub flags: ScriptFlags,
-    /// The number in [`Engine::scripts`].
-    number: i64,
+    pub code: CompiledCode,
 }
 
 /// A worker's interpreter for scripts and its compiled scripts.
@@ -43,6 +41,8 @@ pub(crate) struct CompiledScript {
 pub(crate) struct ScriptCache {
     engine: Option<Engine>,
     version: u64,
+    /// Scripts that the interpreter has compiled, evicted ones included.
+    compiled_count: usize,
     by_body: HashMap<u64, Rc<CompiledScript>, RandomState>,
     by_digest: HashMap<ScriptDigest, Rc<CompiledScript>, RandomState>,
     hasher: RandomState,
@@ -54,10 +54,7 @@ pub(crate) struct ScriptCache {
 impl ScriptCache {
     /// The interpreter, created if there is none, if it is tainted, or if SCRIPT FLUSH ran since
     /// its creation.
-    ///
-    /// # Errors
-    /// Out of memory.
-    pub(crate) fn engine(&mut self, hub: &Hub, limit_bytes: usize) -> Result<&mut Engine, Error> {
+    pub(crate) fn engine(&mut self, hub: &Hub, limit_bytes: usize) -> &mut Engine {
         let generation = hub.scripting.cache.version();
         let is_usable =
             self.version == generation && self.engine.as_ref().is_some_and(|one| !one.is_tainted());
@@ -65,32 +62,18 @@ impl ScriptCache {
             self.clear(hub);
             self.version = generation;
         }
-        let engine = match &mut self.engine {
-            Some(engine) => engine,
-            absent @ None => {
-                let version = hub.config.load().redis_version;
-                let engine = Engine::new(LuaEnvironment::Scripts, limit_bytes, |_, api| {
-                    add_version(api, version)
-                });
-                absent.insert(engine.map_err(failure_to_error)?)
-            }
-        };
+        let engine = self.engine.get_or_insert_with(|| {
+            let version = hub.config.load().redis_version;
+            Engine::new(LuaEnvironment::Scripts, limit_bytes, version)
+        });
         engine.set_limit(limit_bytes);
-        Ok(engine)
+        engine
     }
 
-    /// The interpreter and the code of a script that it has compiled. Unlike [`Self::engine`], this
-    /// never replaces the interpreter.
-    ///
-    /// # Errors
-    /// The interpreter lacks the script; each look-up of a script has checked that it does not.
-    pub(crate) fn code(
-        &mut self,
-        script: &CompiledScript,
-    ) -> Result<(&mut Engine, CompiledCode), Error> {
-        let engine = self.engine.as_mut().ok_or(Error::NoScript)?;
-        let code = engine.scripts.get(script.number).ok_or(Error::NoScript)?;
-        Ok((engine, code))
+    /// The interpreter that has compiled the script of the last look-up. Unlike [`Self::engine`],
+    /// this never replaces it.
+    pub(crate) fn last_engine(&mut self) -> Option<&mut Engine> {
+        self.engine.as_mut()
     }
 
     /// Drops the interpreter and every compiled script.
@@ -98,6 +81,7 @@ impl ScriptCache {
         self.by_body.clear();
         self.by_digest.clear();
         self.engine = None;
+        self.compiled_count = 0;
         self.report_memory(hub);
     }
 
@@ -113,7 +97,7 @@ impl ScriptCache {
         limit_bytes: usize,
         now: MonoTime,
     ) -> Result<Rc<CompiledScript>, Error> {
-        self.engine(hub, limit_bytes)?;
+        self.engine(hub, limit_bytes);
         let hash = self.hasher.hash_one(body);
         if let Some(compiled) = self.by_body.get(&hash)
             && *compiled.script.body == *body
@@ -147,7 +131,7 @@ impl ScriptCache {
         now: MonoTime,
     ) -> Result<Rc<CompiledScript>, Error> {
         let digest = parse_digest(digest).ok_or(Error::NoScript)?;
-        self.engine(hub, limit_bytes)?;
+        self.engine(hub, limit_bytes);
         if let Some(compiled) = self.by_digest.get(&digest)
             && !compiled.script.is_removed()
         {
@@ -195,7 +179,7 @@ impl ScriptCache {
         limit_bytes: usize,
         script: impl FnOnce() -> Arc<Script>,
     ) -> Result<Rc<CompiledScript>, Error> {
-        if self.engine(hub, limit_bytes)?.scripts.added() >= COMPILED_MAX {
+        if self.compiled_count >= COMPILED_MAX {
             self.clear(hub);
         }
         if body.len() >= LONG_SCRIPT_BYTES {
@@ -205,21 +189,23 @@ impl ScriptCache {
                 .retain(|_, compiled| !compiled.script.is_removed());
         }
         let (flags, at) = shebang::parse_shebang(body)?;
-        let number = self
-            .engine(hub, limit_bytes)?
-            .compile_to_keep(&body[at..])
+        let code = self
+            .engine(hub, limit_bytes)
+            .compile(&body[at..])
             .map_err(|error| {
                 Error::err(format_args!(
                     "Error compiling script (new function): {error}"
                 ))
             })?;
+        self.compiled_count += 1;
+
         let script = script();
         let name = Box::from(script.name());
         let compiled = Rc::new(CompiledScript {
             script,
             name,
             flags,
-            number,
+            code,
         });
         self.by_digest
             .insert(compiled.script.digest, Rc::clone(&compiled));
@@ -260,9 +246,4 @@ impl ReportedMemory {
 pub(crate) fn parse_digest(text: &[u8]) -> Option<ScriptDigest> {
     let digest = ScriptDigest::try_from(text).ok()?;
     Some(digest.map(|byte| byte.to_ascii_lowercase()))
-}
-
-/// Converts a failure to an error reply.
-pub(crate) fn failure_to_error(failure: Failure) -> Error {
-    Error::Custom(String::from_utf8_lossy(&failure.line).into_owned())
 }

@@ -15,7 +15,7 @@
 //! it has written.
 //!
 //! The caller [starts](ScriptRun::start) a run and calls:
-//! - [`ScriptRun::checkpoint`] every few hundred instructions;
+//! - [`ScriptRun::checkpoint`] every thousand instructions;
 //! - [`ScriptRun::before_command`] and [`ScriptRun::after_command`] around each command;
 //! - [`ScriptRun::lock_undeclared`] for each shard that a command needs and the script has not
 //!   locked;
@@ -57,7 +57,7 @@ const LOCK_HOLD_MAX_NS: u64 = 1_000_000;
 const WORKER_TIME_MAX_NS: u64 = 5_000_000;
 /// Checkpoints, or the time if that passes sooner, between two checks of the limits. A short script
 /// reaches neither, so it does not restart only because its thread was preempted.
-const CHECKPOINTS_PER_CHECK: u32 = 50;
+const CHECKPOINTS_PER_CHECK: u32 = 10;
 const CHECK_INTERVAL_MAX_NS: u64 = 50_000_000;
 /// Age from which a shutdown stops a script that has not written. Others have until
 /// `shutdown-timeout` to complete their writes.

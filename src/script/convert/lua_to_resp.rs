@@ -3,15 +3,17 @@
 //! The writer keeps open tables on a stack of its own. A table that contains itself therefore ends
 //! in an error reply inside the reply, at a depth of some thousands as in Redis.
 
-use mlua::{BorrowedBytes, Function, Table, Value};
+use smallvec::SmallVec;
 
 use crate::convert::number_format::to_i64;
+use crate::failure::FROM_COMMAND;
+use crate::lua::{Error, Result, Stack, Value, Walk};
 use larder_base::clock::thread_cpu_ns;
 use larder_resp::output::OutputMark;
 use larder_resp::reply::{Proto, Reply};
 
-/// Deepest nesting: an array counts 1, a map or set [`PAIRS_DEPTH`], as on Redis's Lua stack. Lower
-/// than the number of references to Lua values that mlua can hold.
+/// Deepest nesting: an array counts 1, a map or set [`PAIRS_DEPTH`]. These are their slots on
+/// Lua's stack, which has 8,000.
 const DEPTH_MAX: usize = 7_000;
 /// Levels that a map or set counts.
 const PAIRS_DEPTH: usize = 3;
@@ -31,34 +33,32 @@ const VALUES_PER_CHECK: usize = 256;
 pub type PassOn<'a> = &'a mut dyn FnMut(&[u8]);
 
 /// A table that is being written.
-struct TableWalk {
-    table: Table,
-    written: usize,
-    kind: WalkKind,
-}
-
-enum WalkKind {
+enum OpenTable {
     /// Elements 1, 2, … up to the first nil. The header is written last, at the mark.
-    Array(OutputMark),
-    /// A fixed number of elements, whose header is already written.
-    Row(usize),
+    Array {
+        table: usize,
+        written: i32,
+        mark: OutputMark,
+    },
+    /// The keys of a set, or the keys and values of a map, whose header is already written.
+    Pairs {
+        walk: Walk,
+        is_map: bool,
+        /// The key has been written, and its value is on top.
+        is_at_value: bool,
+    },
 }
 
-/// Writes `value`. `proto` is the script's choice by `redis.setresp`; `flatten` is the sandbox's
-/// function. Returns whether the reply as a whole is an error.
-pub fn write(
-    reply: &mut Reply,
-    value: Value,
-    proto: Proto,
-    flatten: &Function,
-    pass_on: PassOn<'_>,
-) -> bool {
+/// Writes the value on top of the stack. Returns whether the reply as a whole is an error.
+pub(crate) fn write(stack: Stack<'_>, reply: &mut Reply, pass_on: PassOn<'_>) -> bool {
     let was_complete = !reply.is_truncated();
     let mut writer = LuaReplyWriter {
+        proto: stack.context().bridge.proto.get(),
+        stack,
         start: reply.mark(),
         reply,
-        proto,
-        flatten,
+        open: SmallVec::new(),
+        depth: 0,
         tables: 0,
         values: 0,
         deadline_ns: None,
@@ -66,18 +66,23 @@ pub fn write(
         is_error: false,
     };
 
-    writer.run(value);
+    if writer.run().is_err() {
+        writer.replace_with_error(b"ERR the script's reply is too large");
+    }
     if was_complete && writer.reply.undo_truncation(writer.start) {
         writer.replace_with_error(b"ERR the script's reply is too large for maxmemory-clients");
     }
     writer.is_error
 }
 
-struct LuaReplyWriter<'a> {
+struct LuaReplyWriter<'s, 'a> {
+    stack: Stack<'s>,
     reply: &'a mut Reply,
     start: OutputMark,
+    /// The script's choice by `redis.setresp`.
     proto: Proto,
-    flatten: &'a Function,
+    open: SmallVec<OpenTable, 2>,
+    depth: usize,
     tables: usize,
     values: usize,
     /// CPU time of the thread; `None` before the first check.
@@ -86,51 +91,68 @@ struct LuaReplyWriter<'a> {
     is_error: bool,
 }
 
-impl LuaReplyWriter<'_> {
-    fn run(&mut self, value: Value) {
-        if !value.is_table() {
-            self.put(value);
-            return;
-        }
-
-        let mut stack: Vec<TableWalk> = Vec::new();
-        let mut depth: usize = 0;
-        let mut next = Some(value);
-        loop {
-            if let Some(value) = next.take() {
-                self.tables += usize::from(value.is_table());
-                let is_large =
-                    !stack.is_empty() && self.reply.bytes_since(self.start) > REPLY_MAX_BYTES;
-                if is_large
-                    || self.reply.is_truncated()
-                    || self.tables > TABLES_MAX
-                    || self.is_late()
-                {
-                    return self.replace_with_error(b"ERR the script's reply is too large");
-                }
-
-                if depth >= DEPTH_MAX {
-                    self.error(b"ERR reached lua stack limit");
-                } else if let Some(walk) = self.put(value) {
-                    depth += walk.depth();
-                    stack.push(walk);
-                }
-                // An error inside a table does not make the whole reply an error.
-                self.is_error &= stack.is_empty() && depth == 0;
+impl LuaReplyWriter<'_, '_> {
+    fn run(&mut self) -> Result {
+        self.put()?;
+        while self.push_next()? {
+            if self.reply.bytes_since(self.start) > REPLY_MAX_BYTES
+                || self.reply.is_truncated()
+                || self.tables > TABLES_MAX
+                || self.is_late()
+            {
+                return Err(Error::OutOfMemory);
             }
 
-            let Some(walk) = stack.last_mut() else { return };
-            match walk.next() {
-                Some(value) => next = Some(value),
-                None => {
-                    if let WalkKind::Array(mark) = walk.kind {
-                        self.reply.close_array(mark, walk.written);
+            if self.depth >= DEPTH_MAX {
+                put_error(self.reply, b"ERR reached lua stack limit");
+                self.stack.pop(1);
+            } else {
+                self.put()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Brings the next value of the open tables to the top, and closes those that have none.
+    fn push_next(&mut self) -> Result<bool> {
+        while let Some(open) = self.open.last_mut() {
+            match open {
+                OpenTable::Array {
+                    table,
+                    written,
+                    mark,
+                } => {
+                    self.stack.push_element(*table, *written + 1)?;
+                    if self.stack.last() != Value::Nil {
+                        *written += 1;
+                        return Ok(true);
                     }
-                    depth -= walk.depth();
-                    stack.pop();
+
+                    self.reply.close_array(*mark, *written as usize);
+                    self.stack.pop(2);
+                    self.depth -= 1;
+                }
+                OpenTable::Pairs {
+                    walk,
+                    is_map,
+                    is_at_value,
+                } => {
+                    if std::mem::take(is_at_value) {
+                        return Ok(true);
+                    }
+                    if self.stack.next_pair(walk) {
+                        *is_at_value = *is_map;
+                        self.stack.push_copy(walk.key)?;
+                        return Ok(true);
+                    }
+
+                    self.stack.pop(1);
+                    self.depth -= PAIRS_DEPTH;
                 }
             }
+            self.open.pop();
         }
+        Ok(false)
     }
 
     /// Counts a value, and returns whether the reply has taken too long.
@@ -146,134 +168,128 @@ impl LuaReplyWriter<'_> {
     /// Replaces the reply with an error.
     fn replace_with_error(&mut self, text: &[u8]) {
         self.reply.truncate_to(self.start);
-        self.error(text);
-    }
-
-    /// Writes a value, or starts writing a table.
-    fn put(&mut self, value: Value) -> Option<TableWalk> {
-        match value {
-            Value::String(text) => self.reply.bulk(&text.as_bytes()),
-            Value::Boolean(value) if self.proto == Proto::Resp3 => self.reply.boolean(value),
-            Value::Boolean(true) => self.reply.integer(1),
-            Value::Integer(value) => self.reply.integer(value),
-            Value::Number(value) => self.reply.integer(to_i64(value)),
-            Value::Table(table) => return self.put_table(table),
-            _ => self.reply.null(),
-        }
-        None
-    }
-
-    fn put_table(&mut self, table: Table) -> Option<TableWalk> {
-        let field = |name: &str| table.raw_get::<Value>(name).unwrap_or(Value::Nil);
-        if let Some(line) = text(field("err")) {
-            // Redis's name for the mark of an error that a command has returned.
-            if matches!(field("ignore_error_stats_update"), Value::Boolean(true)) {
-                (self.pass_on)(&line);
-            }
-            self.error(&line);
-            return None;
-        }
-
-        if let Some(line) = text(field("ok")) {
-            put_line(self.reply, b'+', &line);
-            return None;
-        }
-        if let Value::Number(value) = number(field("double")) {
-            self.reply.double(value);
-            return None;
-        }
-
-        if let Value::Table(map) = field("map") {
-            return self.row(&map, true);
-        }
-        if let Value::Table(set) = field("set") {
-            return self.row(&set, false);
-        }
-
-        if let Some(digits) = text(field("big_number")) {
-            if self.reply.proto() == Proto::Resp3 {
-                put_line(self.reply, b'(', &digits);
-            } else {
-                self.reply.bulk(&on_one_line(&digits));
-            }
-            return None;
-        }
-
-        if let Value::Table(parts) = field("verbatim_string") {
-            let part = |name: &str| text(parts.raw_get::<Value>(name).unwrap_or(Value::Nil));
-            if let (Some(format), Some(text)) = (part("format"), part("string")) {
-                put_verbatim(self.reply, &format, &text);
-                return None;
-            }
-        }
-
-        Some(TableWalk {
-            kind: WalkKind::Array(self.reply.deferred_array()),
-            table,
-            written: 0,
-        })
-    }
-
-    /// Starts writing a map or set.
-    fn row(&mut self, table: &Table, is_map: bool) -> Option<TableWalk> {
-        let Ok((row, len)) = self.flatten.call::<(Table, usize)>((table, is_map)) else {
-            self.error(b"ERR not enough memory");
-            return None;
-        };
-        if is_map {
-            self.reply.map(len / 2)
-        } else {
-            self.reply.set(len)
-        }
-        Some(TableWalk {
-            kind: WalkKind::Row(len),
-            table: row,
-            written: 0,
-        })
-    }
-
-    fn error(&mut self, line: &[u8]) {
-        put_error(self.reply, line);
+        put_error(self.reply, text);
         self.is_error = true;
     }
-}
 
-impl TableWalk {
-    fn depth(&self) -> usize {
-        match self.kind {
-            WalkKind::Array(_) => 1,
-            WalkKind::Row(_) => PAIRS_DEPTH,
+    /// Writes and removes the value on top, or opens it if it is a table with more values.
+    fn put(&mut self) -> Result {
+        let slot = self.stack.top();
+        match self.stack.last() {
+            Value::String(text) => self.reply.bulk(text),
+            Value::Boolean(value) if self.proto == Proto::Resp3 => self.reply.boolean(value),
+            Value::Boolean(true) => self.reply.integer(1),
+            Value::Number(value) => self.reply.integer(to_i64(value)),
+            Value::Table => {
+                self.tables += 1;
+                if !self.put_single(slot)? {
+                    return self.open_table(slot);
+                }
+            }
+            _ => self.reply.null(),
         }
+        self.stack.truncate(slot - 1);
+        Ok(())
     }
 
-    fn next(&mut self) -> Option<Value> {
-        let value = self
-            .table
-            .raw_get::<Value>((self.written + 1) as f64)
-            .unwrap_or(Value::Nil);
-        let is_over = match self.kind {
-            WalkKind::Array(_) => value.is_nil(),
-            WalkKind::Row(len) => self.written >= len,
-        };
-        if is_over {
-            return None;
+    /// Pushes a field of a table, in place of the last one.
+    fn field(&mut self, table: usize, name: &str) -> Result<usize> {
+        self.stack.truncate(table);
+        self.stack.push_field(table, name)?;
+        Ok(table + 1)
+    }
+
+    /// Writes a table that stands for a single value, and returns whether it is one.
+    fn put_single(&mut self, table: usize) -> Result<bool> {
+        let field = self.field(table, "err")?;
+        if matches!(self.stack.last(), Value::String(_)) {
+            self.stack.push_field(table, FROM_COMMAND)?;
+            if let Value::String(line) = self.stack.get(field) {
+                if self.stack.last() == Value::Boolean(true) {
+                    (self.pass_on)(line);
+                }
+                put_error(self.reply, line);
+            }
+            // An error inside a table does not make the whole reply an error.
+            self.is_error = self.open.is_empty();
+            return Ok(true);
         }
-        self.written += 1;
-        Some(value)
-    }
-}
 
-fn text(value: Value) -> Option<BorrowedBytes> {
-    match value {
-        Value::String(text) => Some(text.as_bytes()),
-        _ => None,
-    }
-}
+        self.field(table, "ok")?;
+        if let Value::String(line) = self.stack.last() {
+            put_line(self.reply, b'+', line);
+            return Ok(true);
+        }
 
-fn number(value: Value) -> Value {
-    match value {
-        Value::Integer(value) => Value::Number(value as f64),
-        other => other,
+        self.field(table, "double")?;
+        if let Value::Number(value) = self.stack.last() {
+            self.reply.double(value);
+            return Ok(true);
+        }
+
+        self.field(table, "big_number")?;
+        if let Value::String(digits) = self.stack.last() {
+            if self.reply.proto() == Proto::Resp3 {
+                put_line(self.reply, b'(', digits);
+            } else {
+                self.reply.bulk(&on_one_line(digits));
+            }
+            return Ok(true);
+        }
+
+        let parts = self.field(table, "verbatim_string")?;
+        if self.stack.last() == Value::Table {
+            self.stack.push_field(parts, "format")?;
+            self.stack.push_field(parts, "string")?;
+            if let Value::String(format) = self.stack.get(parts + 1)
+                && let Value::String(text) = self.stack.last()
+            {
+                put_verbatim(self.reply, format, text);
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Starts writing a map, a set or an array.
+    fn open_table(&mut self, table: usize) -> Result {
+        for (name, is_map) in [("map", true), ("set", false)] {
+            self.field(table, name)?;
+            if self.stack.last() == Value::Table {
+                self.stack.replace(table);
+                return self.open_pairs(table, is_map);
+            }
+        }
+
+        self.stack.truncate(table);
+        self.depth += 1;
+        self.open.push(OpenTable::Array {
+            table,
+            written: 0,
+            mark: self.reply.deferred_array(),
+        });
+        Ok(())
+    }
+
+    fn open_pairs(&mut self, table: usize, is_map: bool) -> Result {
+        let mut walk = self.stack.start_walk(table)?;
+        let mut count = 0;
+        while self.stack.next_pair(&mut walk) {
+            count += 1;
+        }
+
+        if is_map {
+            self.reply.map(count);
+        } else {
+            self.reply.set(count);
+        }
+        self.depth += PAIRS_DEPTH;
+        self.open.push(OpenTable::Pairs {
+            walk: self.stack.start_walk(table)?,
+            is_map,
+            is_at_value: false,
+        });
+        Ok(())
     }
 }
 
@@ -294,7 +310,7 @@ fn put_line(reply: &mut Reply, kind: u8, text: &[u8]) {
     reply.raw(b"\r\n");
 }
 
-fn on_one_line(text: &[u8]) -> Vec<u8> {
+fn on_one_line(text: &[u8]) -> SmallVec<u8, 64> {
     text.iter()
         .map(|&byte| {
             if matches!(byte, b'\r' | b'\n') {

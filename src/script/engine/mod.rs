@@ -1,42 +1,22 @@
-//! One Lua interpreter, and how it runs scripts and functions. [`code_table`] keeps their compiled
-//! code.
+//! One Lua interpreter, and how it runs scripts and functions.
 //!
 //! An engine belongs to one thread. A run leaves nothing behind that a later run could see. If an
-//! interpreter may be damaged (a callback panicked) or keeps too much memory,
+//! interpreter may be damaged (a native function panicked) or keeps too much memory,
 //! [`Engine::is_tainted`] is true and its owner replaces it. Its memory is limited: an allocation
 //! beyond the limit raises an error in the script.
 
-pub(crate) mod code_table;
-
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
-use mlua::{Error, Function, IntoLua, Lua, LuaOptions, StdLib, Table, Value};
-
-use crate::c_api;
-use crate::callback::{self, Collector};
-use crate::convert::keys_argv;
+use crate::compile;
 use crate::convert::lua_to_resp::{self, PassOn};
-use crate::engine::code_table::CodeTable;
-use crate::failure::{self, CaughtError, Failure, RaisedError};
+use crate::failure::{self, Failure};
 use crate::host::{Host, ScriptAbort};
-use crate::host_bridge::HostBridge;
-use crate::readonly_tables;
-use crate::redis_api;
-use crate::sandbox::{self, Sandbox};
-use crate::stdlib;
+use crate::lua::{self, Anchor, Error, Interpreter, Stack};
+use crate::sandbox::Sandbox;
+use crate::stdlib::{self, cjson};
+use larder_base::version::RedisVersion;
 use larder_resp::args::Args;
-use larder_resp::reply::{Proto, Reply};
-
-/// Texts that Lua creates outside of a protected call (`resume_error` and `luaD_seterrorobj` in
-/// `ldo.c`). It would end the process if the memory limit refused them. They need no allocation
-/// while the registry holds them.
-const UNPROTECTED_TEXTS: [&str; 3] = [
-    "C stack overflow",
-    "cannot resume non-suspended coroutine",
-    "error in error handling",
-];
+use larder_resp::reply::Reply;
 
 /// Source name of every script, as error messages show it.
 const SCRIPT_SOURCE: &str = "@user_script";
@@ -49,11 +29,6 @@ const KEPT_MIN_BYTES: usize = 8 << 20;
 const GARBAGE_SHARE: usize = 8;
 /// Each interpreter of the process has a reference, so that they can be counted.
 static INTERPRETERS: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
-/// Least memory of an element of `KEYS` or `ARGV`, beside its bytes.
-const WORD_BYTES: usize = 40;
-
-/// Heap size, beyond that of the libraries, up to which garbage collections are rare, in bytes.
-pub(crate) const SMALL_HEAP_BYTES: usize = 2 << 20;
 
 /// The globals of an interpreter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,26 +42,10 @@ pub enum LuaEnvironment {
 #[error("{0}")]
 pub struct CompileError(pub String);
 
-/// A compiled script or function. It runs only on the engine that compiled it.
-#[derive(Clone, Debug)]
-pub struct CompiledCode {
-    function: Function,
-}
-
-impl CompiledCode {
-    /// Source and line where a library defines the function; `None` for a script.
-    fn definition(&self) -> Option<(String, usize)> {
-        let info = self.function.info();
-        info.source
-            .filter(|source| source.starts_with('@'))
-            .zip(info.line_defined.filter(|line| *line > 0))
-    }
-
-    /// Wraps a compiled chunk, or a function that a library registered.
-    pub(crate) fn from_function(function: Function) -> Self {
-        Self { function }
-    }
-}
+/// A compiled script or function. It runs only on the engine that compiled it, which keeps it until
+/// it is [released](Engine::release).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CompiledCode(pub(crate) Anchor);
 
 /// The input of one run.
 #[derive(Clone, Copy)]
@@ -100,38 +59,26 @@ pub struct RunInput<'a> {
     pub argv: Args<'a>,
 }
 
-/// The value that a script returned.
-pub struct ReturnValue {
-    value: Value,
-    proto: Proto,
-    flatten: Function,
-}
+/// The value that a script returned. It lies on top of the stack.
+pub struct ReturnValue<'a>(&'a mut Interpreter);
 
-impl ReturnValue {
+impl ReturnValue<'_> {
     /// Writes the value as a reply. Returns whether that is an error.
     pub fn write(self, reply: &mut Reply, pass_on: PassOn<'_>) -> bool {
-        lua_to_resp::write(reply, self.value, self.proto, &self.flatten, pass_on)
-    }
-
-    /// The Lua value, for callers that do not reply with it.
-    pub fn into_value(self) -> Value {
-        self.value
+        lua_to_resp::write(self.0.stack(), reply, pass_on)
     }
 }
 
 /// An interpreter with its sandbox.
 pub struct Engine {
-    lua: Lua,
-    bridge: Rc<HostBridge>,
+    lua: Interpreter,
     sandbox: Sandbox,
-    /// Called with the error that ends a script, before the stack is unwound.
-    error_handler: Function,
-    /// The `cjson` settings that scripts can change; reset after each run.
-    cjson_settings: Option<stdlib::cjson::DefaultSettings>,
     environment: LuaEnvironment,
-    /// Compiled scripts that the engine's owner wants to run again.
-    pub scripts: CodeTable,
+    /// The memory that a run may add to the heap.
     limit_bytes: usize,
+    /// The limit of the whole heap for the last run, and for compilations. Between them the heap
+    /// has none, so that a full one can still be read and collected.
+    heap_limit_bytes: usize,
     /// Memory of the new interpreter with its libraries.
     base_bytes: usize,
     /// The smallest size of the heap since the last full collection.
@@ -144,167 +91,92 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Creates an interpreter that may use `limit_bytes` beyond its libraries. `extend` can add to
-    /// the table `redis` before that becomes read-only.
-    ///
-    /// # Errors
-    /// Out of memory.
-    pub fn new(
-        environment: LuaEnvironment,
-        limit_bytes: usize,
-        extend: impl FnOnce(&Lua, &Table) -> Result<(), Error>,
-    ) -> Result<Self, Failure> {
-        Self::build(environment, limit_bytes, extend)
-            .map_err(|error| failure_outside_script(&error))
-    }
-
-    fn build(
-        environment: LuaEnvironment,
-        limit_bytes: usize,
-        extend: impl FnOnce(&Lua, &Table) -> Result<(), Error>,
-    ) -> Result<Self, Error> {
-        let options = LuaOptions::new().catch_rust_panics(false);
-        let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, options)?;
-        lua.set_named_registry_value(
-            "unprotected texts",
-            lua.create_sequence_from(UNPROTECTED_TEXTS)?,
-        )?;
-
-        let bridge = Rc::new(HostBridge::new(Collector::of(&lua)));
-        lua.set_app_data(Rc::clone(&bridge));
-        let api = redis_api::table(&lua, &bridge, environment == LuaEnvironment::Functions)?;
-        extend(&lua, &api)?;
-        let error_handler = create_error_handler(&lua, &bridge)?;
-
-        let libraries = vec![
-            ("cjson", stdlib::cjson::open(&lua)?),
-            ("cmsgpack", stdlib::cmsgpack::open(&lua)?),
-            ("struct", stdlib::structs::open(&lua)?),
-            ("bit", stdlib::bit::open(&lua)?),
-        ];
-        let cjson_settings = stdlib::cjson::default_settings(&lua);
-
-        let sandbox = sandbox::build(&lua, &bridge, &api, libraries)?;
-        let scripts = CodeTable::new(&lua)?;
-
+    /// Creates an interpreter that may use `limit_bytes` beyond its libraries. `version` is the one
+    /// that the server reports.
+    pub fn new(environment: LuaEnvironment, limit_bytes: usize, version: RedisVersion) -> Self {
+        let mut lua = Interpreter::new();
+        let mut stack = lua.stack();
         // The limit is added to the memory of the empty interpreter. That is measured after a
         // collection, or the garbage of the setup would raise the limit.
-        lua.gc_collect()?;
-        let base_bytes = lua.used_memory();
-        lua.set_memory_limit(base_bytes + limit_bytes)?;
-        bridge.limit_bytes.set(base_bytes + limit_bytes);
-        bridge.collector.set_limit(limit_bytes);
-        stdlib::limit_output(&lua, limit_bytes);
+        let sandbox = Sandbox::build(&mut stack, environment, version)
+            .and_then(|sandbox| stack.collect_garbage().map(|()| sandbox))
+            .unwrap_or_else(|error| panic!("the sandbox: {}", failure::message(&stack, error)));
 
-        let own = Rc::clone(&bridge);
-        stdlib::set_interrupt_check(&lua, move |lua| own.checkpoint(lua));
-        c_api::set_hook(&lua)?;
-        bridge.set_long_gc_pause(&lua, true);
-
-        Ok(Self {
+        let base_bytes = lua.context().heap.used_bytes();
+        let mut engine = Self {
             lua,
-            bridge,
             sandbox,
-            error_handler,
-            cjson_settings,
             environment,
-            scripts,
-            limit_bytes,
+            limit_bytes: 0,
+            heap_limit_bytes: base_bytes,
             base_bytes,
             live_bytes: base_bytes,
             has_large_result: false,
             interpreters: Arc::clone(&INTERPRETERS),
             tainted: false,
-        })
+        };
+        engine.set_limit(limit_bytes);
+        engine
     }
 
     /// Compiles a script's source.
     ///
     /// # Errors
     /// The source does not compile; the text says where and why.
-    pub fn compile(&self, source: &[u8]) -> Result<CompiledCode, CompileError> {
+    pub fn compile(&mut self, source: &[u8]) -> Result<CompiledCode, CompileError> {
         self.compile_named(source, SCRIPT_SOURCE)
     }
 
-    /// Compiles a script's source and adds the code to [`Self::scripts`]. Returns its number there.
-    ///
-    /// # Errors
-    /// As [`Self::compile`].
-    pub fn compile_to_keep(&mut self, source: &[u8]) -> Result<i64, CompileError> {
-        let code = self.compile(source)?;
-        self.scripts
-            .add(code)
-            .map_err(|error| CompileError(readonly_tables::full_message(&error)))
-    }
-
     /// Compiles source code under another source name, such as `@user_function`.
-    ///
-    /// # Errors
-    /// As [`Self::compile`].
     pub(crate) fn compile_named(
-        &self,
+        &mut self,
         source: &[u8],
         name: &str,
     ) -> Result<CompiledCode, CompileError> {
-        sandbox::compile(&self.lua, &self.sandbox.readonly_globals, source, name)
-            .map(CompiledCode::from_function)
-            .map_err(|error| CompileError(readonly_tables::full_message(&error)))
+        let mut stack = empty_stack(&mut self.lua);
+        let heap = &stack.context().heap;
+
+        heap.set_limit(self.heap_limit_bytes);
+        let code = compile::push_compiled(&mut stack, source, name.as_bytes())
+            .and_then(|()| stack.anchor());
+        heap.set_limit(usize::MAX);
+
+        code.map(CompiledCode)
+            .map_err(|error| CompileError(failure::message(&stack, error)))
     }
 
-    /// Creates globals that consist of these tables only, by name.
-    ///
-    /// # Errors
-    /// Out of memory.
-    pub(crate) fn load_globals(&self, tables: &[(&str, Table)]) -> Result<Table, Error> {
-        let Sandbox {
-            readonly_tables: readonly,
-            missing,
-            ..
-        } = &self.sandbox;
-        let globals = self.lua.create_table()?;
-        for (name, table) in tables {
-            let front = readonly.protect(&self.lua, table, Some(missing), Value::Boolean(false))?;
-            globals.raw_set(*name, front)?;
-        }
-        let behind = self.lua.create_table()?;
-        behind.raw_set("__index", missing)?;
-        globals.set_metatable(Some(behind))?;
-        Ok(globals)
+    /// Lets the interpreter free code that will not run again.
+    pub fn release(&mut self, code: CompiledCode) {
+        self.tainted |= empty_stack(&mut self.lua).release(code.0).is_err();
     }
 
-    /// Runs code with other globals. Its errors do not say where they were raised.
-    ///
-    /// # Errors
-    /// As [`Self::run`].
-    pub(crate) fn run_with_globals(
+    /// Runs the code of a library with the globals of a loading one. Its errors do not say where
+    /// they were raised.
+    pub(crate) fn run_loading(
         &mut self,
-        globals: &Table,
         host: &mut dyn Host,
-        code: &CompiledCode,
+        code: CompiledCode,
     ) -> Result<(), Failure> {
-        let Some(shown) = self.sandbox.readonly_globals.metatable() else {
-            self.tainted = true;
-            return Err(Failure::new(
-                "ERR Lua interpreter is damaged: call the function again",
-            ));
+        let none = Args::new(&[], &[]);
+        let input = RunInput {
+            name: "",
+            keys: none,
+            argv: none,
         };
 
-        let replaced = shown.raw_set("__index", globals);
-        let none = Args::new(&[], &[]);
-        let result = match replaced {
-            Ok(()) => self.run(
-                host,
-                code,
-                RunInput {
-                    name: "",
-                    keys: none,
-                    argv: none,
-                },
-            ),
-            Err(error) => Err(failure_outside_script(&error)),
-        };
-        self.tainted |= shown.raw_set("__index", &self.sandbox.globals).is_err();
-        result.map(drop)
+        self.set_loading(true);
+        let outcome = self.run(host, code, input).map(drop);
+        self.set_loading(false);
+        outcome
+    }
+
+    fn set_loading(&mut self, is_loading: bool) {
+        let mut stack = empty_stack(&mut self.lua);
+        self.tainted |= self.sandbox.set_loading(&mut stack, is_loading).is_err();
+    }
+
+    pub(crate) fn context(&self) -> &lua::Context {
+        self.lua.context()
     }
 
     /// Runs a script, or a function in an interpreter for functions.
@@ -314,138 +186,48 @@ impl Engine {
     pub fn run(
         &mut self,
         host: &mut dyn Host,
-        function: &CompiledCode,
-        run: RunInput<'_>,
-    ) -> Result<ReturnValue, Failure> {
-        let outcome = catch_unwind(AssertUnwindSafe(|| self.call_function(host, function, run)));
-        let stop = self.bridge.close();
-        let stopped = stop.is_some();
-
-        let mut result = match outcome {
-            Ok(Ok((true, value))) if !stopped => Ok(ReturnValue {
-                value,
-                proto: self.bridge.proto.get(),
-                flatten: self.sandbox.flatten.clone(),
-            }),
-            Ok(Ok((_, value))) => Err(self.failure(run.name, function, &value, stop)),
-            Ok(Err(error)) => {
-                Err(self.failure(run.name, function, &Value::Error(Box::new(error)), stop))
-            }
-            Err(_) => {
-                self.tainted = true;
-                Err(Failure::new(format!(
-                    "ERR Error running script {}, internal error",
-                    run.name
-                )))
-            }
-        };
-
-        if let Err(failure) = &mut result {
-            // The error may have come while the limit was lifted.
-            self.tainted |= self
-                .lua
-                .set_memory_limit(self.bridge.limit_bytes.get())
-                .is_err();
-            failure.stopped = stopped;
-            failure.explain_memory();
-        }
-        self.clean_up();
-        result
-    }
-
-    fn call_function(
-        &self,
-        host: &mut dyn Host,
-        code: &CompiledCode,
-        run: RunInput<'_>,
-    ) -> Result<(bool, Value), Error> {
-        let Self {
-            lua,
-            bridge,
-            sandbox,
-            error_handler,
-            ..
-        } = self;
+        code: CompiledCode,
+        input: RunInput<'_>,
+    ) -> Result<ReturnValue<'_>, Failure> {
+        let mut stack = empty_stack(&mut self.lua);
+        let context = stack.context();
 
         // Lua does not collect when an allocation fails, so the data and garbage of other runs must
         // take no room from this one.
-        bridge.limit_bytes.set(lua.used_memory() + self.limit_bytes);
-        let word_bytes = (run.keys.len() + run.argv.len()) * WORD_BYTES;
-        if word_bytes.max(run.keys.span_bytes() + run.argv.span_bytes()) > self.limit_bytes {
-            return Err(failure::out_of_memory());
-        }
+        self.heap_limit_bytes = context.heap.used_bytes().saturating_add(self.limit_bytes);
+        context.heap.set_limit(self.heap_limit_bytes);
+        context.start_run(host.now_ns());
+        let (outcome, stop) = context.bridge.with_host_lent(host, || {
+            call(&mut stack, &self.sandbox, self.environment, code, input)
+        });
+        context.heap.set_limit(usize::MAX);
 
-        // That bounds the bytes of `KEYS` and `ARGV`. Without a limit mlua creates them without
-        // protected calls, and cannot fail. If an error returns before the limit is set again,
-        // `run` sets it.
-        lua.set_memory_limit(0)?;
-        let keys = keys_argv::sequence(lua, run.keys)?;
-        let argv = keys_argv::sequence(lua, run.argv)?;
-
-        if self.environment == LuaEnvironment::Functions {
-            lua.set_memory_limit(bridge.limit_bytes.get())?;
-            return bridge.with_host_lent(host, || {
-                sandbox
-                    .run
-                    .call((&code.function, error_handler, keys, argv))
-            });
-        }
-        self.set_keys_argv(keys, argv)?;
-        lua.set_memory_limit(bridge.limit_bytes.get())?;
-        bridge.with_host_lent(host, || sandbox.run.call((&code.function, error_handler)))
-    }
-
-    fn set_keys_argv<T: IntoLua>(&self, keys: T, argv: T) -> Result<(), Error> {
-        self.sandbox.globals.raw_set("KEYS", keys)?;
-        self.sandbox.globals.raw_set("ARGV", argv)
-    }
-
-    /// The failure for the error value that ended a script. The reason for a stop replaces that
-    /// value.
-    fn failure(
-        &self,
-        name: &str,
-        code: &CompiledCode,
-        value: &Value,
-        stop: Option<ScriptAbort>,
-    ) -> Failure {
-        let stop_line = stop.map(|stop| stop.error.as_bytes().to_vec());
-        match (self.bridge.caught.take(), stop_line) {
-            (Some(mut caught), stop_line) => {
-                caught.line = stop_line.unwrap_or(caught.line);
-                // A last call `return f(…)` removes a function from the stack.
-                caught.position = caught.position.or_else(|| code.definition());
-                caught.into_failure(name)
+        let has_panicked = context.bridge.has_panicked();
+        let failure = match (outcome, stop) {
+            _ if has_panicked => Some(Failure::new("ERR Error running script, internal error")),
+            (Ok(()), None) => None,
+            (outcome, stop) => {
+                let error = outcome.err().unwrap_or(Error::Stopped);
+                Some(describe_failure(&mut stack, error, stop, code, input.name))
             }
-            (None, Some(stop_line)) => Failure::new(stop_line),
-            // The error handler did not run or failed itself: out of memory, or an error in the
-            // handler.
-            (None, None) => {
-                let message = match value {
-                    Value::String(text) => text.to_string_lossy(),
-                    Value::Error(error) => readonly_tables::first_line(error),
-                    _ => "execution failure".to_owned(),
-                };
-                Failure::new(format!("ERR Error running script {name}, {message}"))
-            }
+        };
+
+        self.tainted |= has_panicked || self.clean_up().is_err();
+        match failure {
+            None => Ok(ReturnValue(&mut self.lua)),
+            Some(failure) => Err(failure),
         }
     }
 
     /// Restores the interpreter's settings, and collects garbage if the heap is large.
-    fn clean_up(&mut self) {
-        if let Some(setting) = &self.cjson_settings {
-            setting.reset();
-        }
-        // Only a function can keep a coroutine for a later run.
-        let runs_scripts = self.environment == LuaEnvironment::Scripts;
-        if runs_scripts {
-            self.bridge.collector.has_coroutines.set(false);
+    fn clean_up(&mut self) -> lua::Result {
+        let mut stack = self.lua.stack();
+        let context = stack.context();
+        if context.bridge.has_cjson_settings.take() {
+            cjson::reset_settings(&mut stack, self.sandbox.cjson_settings)?;
         }
 
-        self.bridge.collector.catch_up(&self.lua);
-        let used_bytes = self.lua.used_memory();
-        self.bridge
-            .set_long_gc_pause(&self.lua, used_bytes < self.base_bytes + SMALL_HEAP_BYTES);
+        let used_bytes = context.heap.used_bytes();
         self.live_bytes = self.live_bytes.min(used_bytes);
 
         // A collection visits all live data, so it is not worth less garbage than that.
@@ -453,28 +235,33 @@ impl Engine {
         let part_bytes = all_garbage_bytes / (Arc::strong_count(&self.interpreters) - 1);
         let max_bytes = self.live_bytes + self.live_bytes.clamp(part_bytes, all_garbage_bytes);
         if used_bytes <= max_bytes {
-            return;
+            return Ok(());
         }
 
-        let is_released = !runs_scripts || self.set_keys_argv(Value::Nil, Value::Nil).is_ok();
-        let is_collected = is_released && self.lua.gc_collect().is_ok();
-        self.live_bytes = self.lua.used_memory();
+        let globals = stack.push_anchored(self.sandbox.globals)?;
+        for name in ["KEYS", "ARGV"] {
+            stack.set_field(globals, name, Stack::push_nil)?;
+        }
+        stack.pop(1);
+        stack.collect_garbage()?;
+
+        self.live_bytes = context.heap.used_bytes();
         self.has_large_result = self.live_bytes > max_bytes;
         let kept_bytes = (self.limit_bytes / 4)
             .max(KEPT_MIN_BYTES)
             .min(self.limit_bytes / 2);
-        self.tainted |= !is_collected || self.live_bytes > self.base_bytes + kept_bytes;
+        self.tainted |= self.live_bytes > self.base_bytes + kept_bytes;
+        Ok(())
     }
 
-    /// Frees a large result of the last run, after its caller has dropped it. Returns the memory
-    /// that the interpreter keeps.
+    /// Frees a large result of the last run. Returns the memory that the interpreter keeps.
     #[inline]
     pub fn free_result(&mut self) -> usize {
         if std::mem::take(&mut self.has_large_result) {
-            self.tainted |= self.lua.gc_collect().is_err();
-            self.live_bytes = self.lua.used_memory();
+            self.tainted |= empty_stack(&mut self.lua).collect_garbage().is_err();
+            self.live_bytes = self.context().heap.used_bytes();
         }
-        self.used_bytes()
+        self.context().heap.used_bytes()
     }
 
     /// Whether the interpreter must be replaced before the next run.
@@ -482,93 +269,100 @@ impl Engine {
         self.tainted
     }
 
-    /// Memory of the interpreter, libraries included.
-    #[inline]
-    pub fn used_bytes(&self) -> usize {
-        self.lua.used_memory()
-    }
-
     /// Changes the memory limit, in bytes beyond the libraries.
     #[inline]
     pub fn set_limit(&mut self, limit_bytes: usize) {
         if self.limit_bytes != limit_bytes {
             self.limit_bytes = limit_bytes;
-            self.bridge.limit_bytes.set(self.base_bytes + limit_bytes);
-            self.tainted |= self
-                .lua
-                .set_memory_limit(self.base_bytes + limit_bytes)
-                .is_err();
-            self.bridge.collector.set_limit(limit_bytes);
-            stdlib::limit_output(&self.lua, limit_bytes);
+            self.heap_limit_bytes = self.base_bytes.saturating_add(limit_bytes);
+            let output_max_bytes = limit_bytes.min(stdlib::OUTPUT_MAX_BYTES);
+            self.context().bridge.output_max_bytes.set(output_max_bytes);
         }
     }
 }
 
-/// The failure for an error outside of the script's own code.
-fn failure_outside_script(error: &Error) -> Failure {
-    Failure::new(format!(
-        "ERR Error running script, {}",
-        readonly_tables::first_line(error)
-    ))
+/// The stack without the result of the last run.
+fn empty_stack(lua: &mut Interpreter) -> Stack<'_> {
+    let mut stack = lua.stack();
+    stack.truncate(0);
+    stack
 }
 
-/// Creates the error handler, which records the error's line and position before the stack is
-/// unwound.
-fn create_error_handler(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Function, Error> {
-    let bridge = Rc::clone(bridge);
-    callback::create(lua, move |lua, value: Value| {
-        if let Value::Error(error) = &value {
-            bridge
-                .collector
-                .add_overlooked(failure::size_of_error(error));
+/// Calls the code, and leaves its result on top.
+fn call(
+    stack: &mut Stack<'_>,
+    sandbox: &Sandbox,
+    environment: LuaEnvironment,
+    code: CompiledCode,
+    input: RunInput<'_>,
+) -> lua::Result {
+    let handler = stack.push_anchored(sandbox.error_handler)?;
+    match environment {
+        LuaEnvironment::Functions => {
+            stack.push_anchored(code.0)?;
+            push_words(stack, input.keys)?;
+            push_words(stack, input.argv)?;
+            stack.call(2, handler)
         }
-        let (line, from_command) = match value {
-            Value::Error(error) => match RaisedError::find(&error) {
-                Some(RaisedError::Text(text)) => ([b"ERR ", &text[..]].concat(), false),
-                Some(RaisedError::Reply { line, from_command }) => (line.clone(), *from_command),
-                Some(RaisedError::Stop) | None => (
-                    format!("ERR {}", readonly_tables::first_line(&error)).into_bytes(),
-                    false,
-                ),
-            },
-            Value::Table(table) => match table.raw_get::<Value>("err")? {
-                Value::String(line) => {
-                    let from_command = table.raw_get::<Value>("ignore_error_stats_update")?;
-                    (
-                        line.as_bytes().to_vec(),
-                        from_command == Value::Boolean(true),
-                    )
-                }
-                _ => (b"ERR unknown error".to_vec(), false),
-            },
-            other => (format!("ERR {}", text_of(lua, other)?).into_bytes(), false),
-        };
-
-        *bridge.caught.borrow_mut() = Some(CaughtError {
-            line,
-            from_command,
-            position: failure::script_position(lua),
-        });
-        Ok(())
-    })
+        LuaEnvironment::Scripts => {
+            let globals = stack.push_anchored(sandbox.globals)?;
+            stack.set_field(globals, "KEYS", |stack| push_words(stack, input.keys))?;
+            stack.set_field(globals, "ARGV", |stack| push_words(stack, input.argv))?;
+            stack.push_anchored(code.0)?;
+            stack.call(0, handler)
+        }
+    }
 }
 
-/// A value as `tostring` shows it.
-fn text_of(lua: &Lua, value: Value) -> Result<String, Error> {
-    Ok(match value {
-        Value::Nil => "nil".to_owned(),
-        Value::Boolean(value) => value.to_string(),
-        Value::String(_) | Value::Integer(_) | Value::Number(_) => lua
-            .coerce_string(value)?
-            .map(|text| text.to_string_lossy())
-            .unwrap_or_default(),
-        other => format!(
-            "{}: {:p}",
-            readonly_tables::type_name(&other),
-            other.to_pointer()
-        ),
-    })
+/// Pushes a new table with one string for each word.
+fn push_words(stack: &mut Stack<'_>, words: Args<'_>) -> lua::Result {
+    let table = stack.push_table(words.len(), 0)?;
+    for (at, word) in (1..).zip(words.iter()) {
+        stack.push_string(word)?;
+        stack.set_element(table, at)?;
+    }
+    Ok(())
+}
+
+/// The failure for the error that ended a script. The reason for a stop replaces the error.
+#[cold]
+fn describe_failure(
+    stack: &mut Stack<'_>,
+    error: Error,
+    stop: Option<ScriptAbort>,
+    code: CompiledCode,
+    name: &str,
+) -> Failure {
+    // Lua does not call the handler if an allocation fails.
+    let handled = stack.context().bridge.error_position.take();
+    let mut failure = if let Some(stop) = stop {
+        Failure {
+            stopped: true,
+            ..Failure::new(stop.error.as_bytes())
+        }
+    } else if handled.is_some()
+        && let Ok(failure) = Failure::of_value(stack)
+    {
+        failure
+    } else {
+        let message = failure::message(stack, error);
+        Failure::new(format!("ERR Error running script {name}, {message}"))
+    };
+
+    // A last call `return f(…)` removes a function from the stack, so its definition must do.
+    let definition = || {
+        stack.push_anchored(code.0).ok()?;
+        Some(stack.pop_definition()).filter(failure::is_in_script)
+    };
+    if !name.is_empty()
+        && let Some(position) = handled.and_then(|position| position.or_else(definition))
+    {
+        failure.add_position(name, position);
+    }
+
+    failure.explain_memory();
+    failure
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -3,6 +3,9 @@
 use crate::engine::{Engine, LuaEnvironment, RunInput};
 use crate::failure::Failure;
 use crate::host::{Host, ScriptAbort, ScriptLogLevel};
+use crate::lua::{Interpreter, Value};
+use crate::{compile, failure};
+use larder_base::version::RedisVersion;
 use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::reply::{Proto, Reply};
 use std::cell::Cell;
@@ -13,7 +16,7 @@ const LIMIT_BYTES: usize = 16 << 20;
 
 /// A host with a few commands. It stops the script after a number of checkpoints.
 #[derive(Default)]
-struct MockHost {
+pub(crate) struct MockHost {
     calls: Vec<Vec<Vec<u8>>>,
     logged: Vec<(ScriptLogLevel, Vec<u8>)>,
     checkpoints_left: Option<u32>,
@@ -39,6 +42,7 @@ impl Host for MockHost {
                     error: "ERR stopped".into(),
                 });
             }
+            b"stop soon" => self.checkpoints_left = Some(0),
             b"panic" => panic!("a callback panics"),
             _ => reply.extend_from_slice(b"-ERR no such thing\r\n"),
         }
@@ -80,9 +84,12 @@ impl Host for MockHost {
     }
 }
 
-fn engine() -> Engine {
-    Engine::new(LuaEnvironment::Scripts, LIMIT_BYTES, |_, _| Ok(()))
-        .expect("memory for the libraries")
+pub(crate) fn engine() -> Engine {
+    Engine::new(
+        LuaEnvironment::Scripts,
+        LIMIT_BYTES,
+        RedisVersion::default(),
+    )
 }
 
 fn bytes(reply: &Reply) -> String {
@@ -95,7 +102,7 @@ fn bytes(reply: &Reply) -> String {
     String::from_utf8_lossy(&bytes).replace("\r\n", "|")
 }
 
-fn run_on(
+pub(crate) fn run_on(
     engine: &mut Engine,
     host: &mut MockHost,
     source: &str,
@@ -112,7 +119,7 @@ fn run_on(
         keys: keys.as_args(),
         argv: argv.as_args(),
     };
-    let returned = engine.run(host, &script, run)?;
+    let returned = engine.run(host, script, run)?;
     let mut reply = Reply::new(proto);
     returned.write(&mut reply, &mut |_| {});
     Ok(bytes(&reply))
@@ -316,6 +323,24 @@ fn errors_say_where() {
     }
 }
 
+/// The string that a script returns in an interpreter without the sandbox.
+fn in_plain_lua(source: &str) -> String {
+    let mut lua = Interpreter::new();
+    let mut stack = lua.stack();
+    stack
+        .push_function(failure::record_position, &[])
+        .expect("memory");
+    compile::push_compiled(&mut stack, source.as_bytes(), b"@user_script").expect(source);
+
+    // The hook asks a host whether to go on.
+    let bridge = &stack.context().bridge;
+    let (outcome, _) = bridge.with_host_lent(&mut MockHost::default(), || stack.call(0, 1));
+    match (outcome, stack.last()) {
+        (Ok(()), Value::String(text)) => String::from_utf8_lossy(text).into_owned(),
+        other => panic!("{source}: {other:?}"),
+    }
+}
+
 /// The expected texts are those of Lua's own functions.
 #[test]
 fn replaced_functions_behave_as_in_lua() {
@@ -369,17 +394,46 @@ fn replaced_functions_behave_as_in_lua() {
         "xpcall(error, function() error('again') end)",
         "coroutine.wrap(function(a) coroutine.yield(a + 1) end)(1)",
         "coroutine.create(1)",
+        "tonumber('0x10'), tonumber(' 1e3\\t'), tonumber('1 2'), tonumber(''), tonumber('7\\0x'), tonumber({})",
+        "tonumber('0x'), tonumber('.5'), tonumber('5.'), tonumber('-'), tonumber('inf'), tonumber('ff', 16)",
+        "tonumber('123456789012345678'), tonumber('-0'), tonumber('1e'), tonumber(nil)",
+        "tonumber()",
+        "1e15, 1e14, 0.1, 1/3, -1e-7, 123456.7890123456, 2^53, 1e100, 5e-324, 0.00001234, 1/0, 99999999999999.5",
+        "setmetatable({}, {__tostring = function() return 'own' end})",
+        "tostring()",
+        "string.format('%s|%d|%s|%d', 1.5, -2.9, 'a', 2^53), ('%d%%'):format(1), ('%s'):format('a\\0b')",
+        "string.format('%s')",
+        "string.format('%s', {})",
+        "string.format('50%')",
+        "table.concat({1, 'a', 2.5}, ', '), table.concat(t, 7, 2), table.concat({}, 'x'), table.concat(t, '', 3, 2)",
+        "table.concat({1, {}})",
+        "table.concat(t, '', 1, 4)",
+        "table.concat(t, {})",
+        "unpack(t, 0), unpack(t, 2, 5)",
+        "unpack(t, 'x')",
+        "(function(t) table.sort(t) return unpack(t) end)({3, -1, 2.5, 10})",
+        "(function(t) table.sort(t) return table.concat(t, ' ') end)({'b', 'a\\0b', 'B', 'a', '10', '9'})",
+        "(function(t) table.sort(t, rawequal) return #t end)({1, 2})",
+        "(pcall(table.sort, {1, 'a'}))",
+        "('a=1, bb=22'):find('(%a+)=(%d%d)'), ('abc'):find('b', 1, true), ('abc'):match('^b'), ('a.b'):match('%.(.)')",
+        "('ab'):find('x*'), ('ab'):find('()b'), ('ab'):match('(b?)'), ('a$'):find('$'), ('ab'):find('[^a]+')",
+        "('x(a(b))'):match('%b()'), ('ab cd'):find('%f[%w]%w+', 2), ('abab'):match('(ab)%1'), ('ab'):find('.', -1)",
+        "('abc'):gsub('%w', setmetatable({}, {__index = function(_, k) return k:upper() end}))",
+        "('abc'):gsub('b', function() error('inner') end)",
+        "('abc'):gsub('b', 'x%')",
+        "string.gsub('a', 'a')",
+        "rawget(t, 2), rawset(t, 4, 4) == t, #t",
+        "rawset(t, nil, 1)",
+        "rawget(t)",
+        "select(2, pairs(t)) == t",
+        "setmetatable(setmetatable({}, {__metatable = 1}), {})",
     ];
     let mut engine = engine();
     for expression in expressions {
         let source = format!(
             "{SHOW} return show(pcall(function() local r = show({expression}) return r end))"
         );
-        let expected: String = mlua::Lua::new()
-            .load(&source)
-            .set_name("@user_script")
-            .eval()
-            .expect(expression);
+        let expected = in_plain_lua(&source);
         let found = run_on(&mut engine, &mut MockHost::default(), &source, Proto::Resp2);
         assert_eq!(
             found,
@@ -397,9 +451,15 @@ fn a_last_call_has_a_line_unless_it_calls_the_prelude() {
         "!ERR no such thing script: sha, on @user_script:3."
     );
     assert_eq!(
-        run("\n\nreturn unpack(nil)"),
-        "!ERR bad argument #1 to 'unpack' (table expected, got nil)"
+        run("\n\nreturn table.sort(nil)"),
+        "!ERR bad argument #1 to 'sort' (table expected, got nil)"
     );
+}
+
+#[test]
+fn an_error_names_its_own_line() {
+    let nested = "pcall(string.gsub, 'x', 'x', error)\nlocal _ = ('x'):gsub('x', function()\nerror('y', 0)\nend)";
+    assert_eq!(run(nested), "!ERR y script: sha, on @user_script:3.");
 }
 
 #[test]
@@ -622,17 +682,45 @@ fn a_stop_cannot_be_caught() {
 /// The line of a stop shows how many instructions have passed, since each line has one.
 #[test]
 fn slow_instructions_reach_a_checkpoint_one_by_one() {
-    let source = format!("local x = 1\n{}", "x = x + x\n".repeat(1000));
-    for (tick_ns, line) in [(0, 800), (100_000_000, 23)] {
+    let stopped_at = |first_line: &str, tick_ns| {
+        let source = format!("local x = 1 {first_line}\n{}", "x = x + x\n".repeat(5000));
         let mut host = MockHost {
             checkpoints_left: Some(3),
             tick_ns,
             ..MockHost::default()
         };
         let failure = run_on(&mut engine(), &mut host, &source, Proto::Resp2).expect_err("a stop");
-        let expected = format!("ERR killed script: sha, on @user_script:{line}.");
-        assert_eq!(String::from_utf8_lossy(&failure.line), expected);
-    }
+        let line = String::from_utf8_lossy(&failure.line).into_owned();
+        let number = line.strip_prefix("ERR killed script: sha, on @user_script:");
+        number
+            .and_then(|number| number.strip_suffix('.')?.parse::<usize>().ok())
+            .expect(&line)
+    };
+
+    assert!((4000..5000).contains(&stopped_at("", 0)));
+    // Only a large value can make an instruction slow, and its allocation shortens the stride.
+    assert_eq!(stopped_at("local large = ('1'):rep(2^22)", 100_000_000), 24);
+}
+
+#[test]
+fn a_short_script_runs_without_the_hook() {
+    let mut host = MockHost::default();
+    let source = "local sum = 0 for at = 1, 400 do sum = sum + at end return sum";
+    let reply = run_on(&mut engine(), &mut host, source, Proto::Resp2);
+    assert_eq!(reply.as_deref(), Ok(":80200|"));
+    assert_eq!(host.readings.get(), 1, "only the start reads the clock");
+}
+
+#[test]
+fn slow_commands_reach_a_checkpoint_one_by_one() {
+    let mut host = MockHost {
+        checkpoints_left: Some(3),
+        tick_ns: 100_000_000,
+        ..MockHost::default()
+    };
+    let source = "while true do redis.call('echo', 'x') end";
+    assert!(run_on(&mut engine(), &mut host, source, Proto::Resp2).is_err());
+    assert_eq!(host.calls.len(), 3);
 }
 
 fn is_stop(line: &str) -> bool {

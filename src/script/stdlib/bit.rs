@@ -4,54 +4,35 @@
 //! Arguments are rounded to the nearest integer, halves to even, and taken modulo 2^32. Results are
 //! signed.
 
-use super::args::{CallArgs, function};
-use mlua::{Lua, Result, Table};
+use crate::lua::{Functions, Result, Stack};
 
 /// An operation on two numbers.
 type Operation = fn(u32, u32) -> u32;
 
-/// Creates the library's table.
-///
-/// # Errors
-/// Out of memory.
-pub fn open(lua: &Lua) -> Result<Table> {
-    let table = lua.create_table()?;
-    table.raw_set("tobit", function(lua, |args| Ok(signed(bits(args, 1)?)))?)?;
-    table.raw_set("bnot", function(lua, |args| Ok(signed(!bits(args, 1)?)))?)?;
-    table.raw_set(
-        "bswap",
-        function(lua, |args| Ok(signed(bits(args, 1)?.swap_bytes())))?,
-    )?;
-    table.raw_set("tohex", function(lua, to_hex)?)?;
-    let folds: [(&str, Operation); 3] = [
-        ("band", |left, right| left & right),
-        ("bor", |left, right| left | right),
-        ("bxor", |left, right| left ^ right),
-    ];
-    for (name, operation) in folds {
-        table.raw_set(name, function(lua, move |args| fold(args, operation))?)?;
-    }
-    let shifts: [(&str, Operation); 5] = [
-        ("lshift", |bits, by| bits << by),
-        ("rshift", |bits, by| bits >> by),
-        ("arshift", |bits, by| {
-            (bits.cast_signed() >> by).cast_unsigned()
-        }),
-        ("rol", u32::rotate_left),
-        ("ror", u32::rotate_right),
-    ];
-    for (name, operation) in shifts {
-        let shift = move |args: &CallArgs<'_>| {
-            let value = bits(args, 1)?;
-            Ok(signed(operation(value, bits(args, 2)? & 31)))
-        };
-        table.raw_set(name, function(lua, shift)?)?;
-    }
-    Ok(table)
+const FUNCTIONS: &Functions = &[
+    ("tobit", |stack| change(stack, |bits| bits)),
+    ("bnot", |stack| change(stack, |bits| !bits)),
+    ("bswap", |stack| change(stack, u32::swap_bytes)),
+    ("tohex", to_hex),
+    ("band", |stack| fold(stack, |left, right| left & right)),
+    ("bor", |stack| fold(stack, |left, right| left | right)),
+    ("bxor", |stack| fold(stack, |left, right| left ^ right)),
+    ("lshift", |stack| shift(stack, |bits, by| bits << by)),
+    ("rshift", |stack| shift(stack, |bits, by| bits >> by)),
+    ("arshift", |stack| {
+        shift(stack, |bits, by| (bits.cast_signed() >> by).cast_unsigned())
+    }),
+    ("rol", |stack| shift(stack, u32::rotate_left)),
+    ("ror", |stack| shift(stack, u32::rotate_right)),
+];
+
+/// Pushes the library's table.
+pub(crate) fn open(stack: &mut Stack<'_>) -> Result {
+    stack.push_library(FUNCTIONS).map(drop)
 }
 
-fn signed(bits: u32) -> i64 {
-    i64::from(bits.cast_signed())
+fn push_signed(stack: &mut Stack<'_>, bits: u32) -> Result {
+    stack.push_number(bits.cast_signed().into())
 }
 
 /// The lowest 32 bits of a number, rounded to an integer.
@@ -61,26 +42,36 @@ fn bits_of(number: f64) -> u32 {
     (number + ALIGNED).to_bits() as u32
 }
 
-fn bits(args: &CallArgs<'_>, position: usize) -> Result<u32> {
-    args.number(position).map(bits_of)
+fn bits(stack: &mut Stack<'_>, position: usize) -> Result<u32> {
+    stack.number(position).map(bits_of)
 }
 
-fn fold(args: &CallArgs<'_>, operation: Operation) -> Result<i64> {
-    let mut result = bits(args, 1)?;
-    for position in (2..=args.count()).rev() {
-        result = operation(result, bits(args, position)?);
+fn change(stack: &mut Stack<'_>, operation: fn(u32) -> u32) -> Result {
+    let result = operation(bits(stack, 1)?);
+    push_signed(stack, result)
+}
+
+fn shift(stack: &mut Stack<'_>, operation: Operation) -> Result {
+    let result = operation(bits(stack, 1)?, bits(stack, 2)? & 31);
+    push_signed(stack, result)
+}
+
+fn fold(stack: &mut Stack<'_>, operation: Operation) -> Result {
+    let mut result = bits(stack, 1)?;
+    for position in (2..=stack.argument_count()).rev() {
+        result = operation(result, bits(stack, position)?);
     }
-    Ok(signed(result))
+    push_signed(stack, result)
 }
 
 /// `bit.tohex`: the second argument is the number of digits; a negative one selects upper case.
-fn to_hex(args: &CallArgs<'_>) -> Result<String> {
+fn to_hex(stack: &mut Stack<'_>) -> Result {
     const DIGITS_MAX: usize = 8;
-    let value = bits(args, 1)?;
-    let width = if args.count() < 2 {
+    let value = bits(stack, 1)?;
+    let width = if stack.argument_count() < 2 {
         DIGITS_MAX as i32
     } else {
-        bits(args, 2)?.cast_signed()
+        bits(stack, 2)?.cast_signed()
     };
     let digits = if width < 0 {
         format!("{value:08X}")
@@ -88,7 +79,7 @@ fn to_hex(args: &CallArgs<'_>) -> Result<String> {
         format!("{value:08x}")
     };
     let shown = (width.unsigned_abs() as usize).min(DIGITS_MAX);
-    Ok(digits[DIGITS_MAX - shown..].to_owned())
+    stack.push_string(&digits[DIGITS_MAX - shown..])
 }
 
 #[cfg(test)]

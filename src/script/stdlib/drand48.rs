@@ -2,7 +2,7 @@
 
 /// A 48-bit linear congruential generator, as C's `drand48`. Each number uses the upper 31 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Drand48(u64);
+pub(crate) struct Drand48(u64);
 
 const MULTIPLIER: u64 = 0x5_DEEC_E66D;
 const INCREMENT: u64 = 0xB;
@@ -14,7 +14,7 @@ const RANGE: u64 = i32::MAX as u64;
 
 impl Drand48 {
     /// The generator after `math.randomseed(seed)`.
-    pub fn new(seed: u32) -> Self {
+    pub(crate) fn new(seed: u32) -> Self {
         Self(u64::from(seed) << 16 | SEED_LOW)
     }
 

@@ -4,11 +4,16 @@
 //! without a limit and cannot be interrupted. This one regularly asks whether to continue, and
 //! refuses patterns that need deep recursion.
 
+use smallvec::SmallVec;
+
+use crate::convert::number_parse::is_space;
+use crate::lua::Context;
+
 const CAPTURES_MAX: usize = 32;
 /// Deepest recursion. Quantifiers and open captures each take one level.
 const DEPTH_MAX: usize = 400;
-/// Steps between two calls of `keep_going`. A step looks at about one byte.
-const STEPS_PER_CHECK: usize = 4096;
+/// Steps that count as one of the interpreter's. A step here looks at about one byte.
+const STEPS_PER_CHECK: usize = 256;
 
 const ESCAPE: u8 = b'%';
 /// Characters with a special meaning. Patterns without them are literal text.
@@ -19,7 +24,7 @@ const SPECIALS: &[u8] = b"^$*+?.([%-";
 pub(crate) enum MatchError {
     /// The pattern or a capture in it is invalid; Lua's text for the error.
     Malformed(&'static str),
-    /// `keep_going` returned false.
+    /// The script must end.
     Stopped,
 }
 
@@ -39,11 +44,10 @@ pub(crate) struct Matcher<'a> {
     subject: &'a [u8],
     pattern: &'a [u8],
     anchored: bool,
-    captures: [Capture; CAPTURES_MAX],
-    level: usize,
+    captures: SmallVec<Capture, 4>,
     depth: usize,
     steps: usize,
-    keep_going: &'a mut dyn FnMut() -> bool,
+    context: &'a Context,
 }
 
 /// The matched part of the subject.
@@ -52,6 +56,13 @@ pub(crate) struct Match {
     pub start: usize,
     /// First byte after the match.
     pub end: usize,
+}
+
+impl Match {
+    /// Where the search continues: one byte behind an empty match.
+    pub(crate) fn next_start(self) -> usize {
+        self.end.max(self.start + 1)
+    }
 }
 
 type MatchResult = Result<Option<usize>, MatchError>;
@@ -70,12 +81,11 @@ fn until_nul(pattern: &[u8]) -> &[u8] {
 
 impl<'a> Matcher<'a> {
     /// Creates a matcher. With `anchors`, a leading `^` ties the match to the start of the search.
-    /// `keep_going` is called every few thousand steps, and ends the match by returning false.
     pub(crate) fn new(
         subject: &'a [u8],
         pattern: &'a [u8],
         anchors: bool,
-        keep_going: &'a mut dyn FnMut() -> bool,
+        context: &'a Context,
     ) -> Self {
         let pattern = until_nul(pattern);
         let anchored = anchors && pattern.first() == Some(&b'^');
@@ -83,12 +93,15 @@ impl<'a> Matcher<'a> {
             subject,
             pattern: if anchored { &pattern[1..] } else { pattern },
             anchored,
-            captures: [Capture::Open(0); CAPTURES_MAX],
-            level: 0,
+            captures: SmallVec::new(),
             depth: 0,
             steps: 0,
-            keep_going,
+            context,
         }
+    }
+
+    pub(crate) fn subject(&self) -> &'a [u8] {
+        self.subject
     }
 
     /// The first match that begins at `from` or later.
@@ -96,15 +109,68 @@ impl<'a> Matcher<'a> {
     /// # Errors
     /// See [`MatchError`].
     pub(crate) fn find(&mut self, from: usize) -> Result<Option<Match>, MatchError> {
-        for start in from..=self.subject.len() {
+        let first_class = self.first_class();
+        let mut start = from;
+        while start <= self.subject.len() {
+            if let Some((item, end)) = first_class {
+                start += self.count_run(start, item, end, false)?;
+            }
             if let Some(end) = self.match_at(start)? {
                 return Ok(Some(Match { start, end }));
             }
             if self.anchored {
                 break;
             }
+            start += 1;
         }
         Ok(None)
+    }
+
+    /// The start and end of the class that the first byte of each match is in, if there is one. The
+    /// search then skips other bytes without a try.
+    fn first_class(&self) -> Option<(usize, usize)> {
+        let item = usize::from(self.byte(0) == b'(');
+        let is_class = !matches!(
+            (self.byte(item), self.byte(item + 1)),
+            (0 | b'(' | b')' | b'$', _) | (ESCAPE, b'b' | b'f' | b'0'..=b'9')
+        );
+        let end = self.class_end(item).ok()?;
+        let is_optional = matches!(self.byte(end), b'?' | b'*' | b'-');
+        (is_class && !is_optional && !self.anchored).then_some((item, end))
+    }
+
+    /// The number of bytes from `at` on that are all in a class, or all outside of it.
+    fn count_run(
+        &mut self,
+        at: usize,
+        item: usize,
+        end: usize,
+        is_in: bool,
+    ) -> Result<usize, MatchError> {
+        let rest = &self.subject[at..];
+        let count = match (self.byte(item), self.byte(item + 1)) {
+            (b'[', _) => {
+                // A set may be as long as the subject, so each byte counts its steps.
+                let mut count = 0;
+                while count < rest.len() && self.in_set(rest[count], item, end - 1) == is_in {
+                    self.count_steps(end - item)?;
+                    count += 1;
+                }
+                return Ok(count);
+            }
+            (b'.', _) if is_in => rest.len(),
+            (b'.', _) => 0,
+            (ESCAPE, class) => {
+                let is_same = |byte: &&u8| in_class(**byte, class) == is_in;
+                rest.iter().take_while(is_same).count()
+            }
+            (literal, _) => {
+                let is_same = |byte: &&u8| (**byte == literal) == is_in;
+                rest.iter().take_while(is_same).count()
+            }
+        };
+        self.count_steps(count)?;
+        Ok(count)
     }
 
     /// The end of a match that begins at `start`.
@@ -112,14 +178,14 @@ impl<'a> Matcher<'a> {
     /// # Errors
     /// See [`MatchError`].
     fn match_at(&mut self, start: usize) -> MatchResult {
-        self.level = 0;
+        self.captures.clear();
         self.depth = 0;
         self.run(start, 0)
     }
 
     /// The number of captures in the last match.
     pub(crate) fn captures(&self) -> usize {
-        self.level
+        self.captures.len()
     }
 
     /// A capture of the last match. Without captures, index 0 is the whole match.
@@ -127,7 +193,7 @@ impl<'a> Matcher<'a> {
     /// # Errors
     /// The capture does not exist or was not closed.
     pub(crate) fn capture(&self, index: usize, found: Match) -> Result<Capture, MatchError> {
-        match self.captures[..self.level].get(index) {
+        match self.captures.get(index) {
             None if index == 0 => Ok(Capture::Text(found.start, found.end)),
             None => Err(MatchError::Malformed("invalid capture index")),
             Some(Capture::Open(_)) => Err(MatchError::Malformed("unfinished capture")),
@@ -144,13 +210,13 @@ impl<'a> Matcher<'a> {
     ///
     /// # Errors
     /// [`MatchError::Stopped`].
+    #[inline]
     pub(crate) fn count_steps(&mut self, steps: usize) -> Result<(), MatchError> {
         self.steps += steps;
         if self.steps >= STEPS_PER_CHECK {
-            self.steps = 0;
-            if !(self.keep_going)() {
-                return Err(MatchError::Stopped);
-            }
+            let steps = std::mem::take(&mut self.steps) / STEPS_PER_CHECK;
+            let outcome = self.context.count_steps(steps);
+            outcome.map_err(|_| MatchError::Stopped)?;
         }
         Ok(())
     }
@@ -230,11 +296,7 @@ impl<'a> Matcher<'a> {
     }
 
     fn max_expand(&mut self, at: usize, item: usize, end: usize) -> MatchResult {
-        let mut count = 0;
-        while self.single_match(at + count, item, end) {
-            self.count_steps(end - item)?;
-            count += 1;
-        }
+        let mut count = self.count_run(at, item, end, true)?;
         loop {
             if let Some(found) = self.run(at + count, end + 1)? {
                 return Ok(Some(found));
@@ -260,20 +322,19 @@ impl<'a> Matcher<'a> {
     }
 
     fn start_capture(&mut self, at: usize, item: usize, capture: Capture) -> MatchResult {
-        let Some(slot) = self.captures.get_mut(self.level) else {
+        if self.captures.len() == CAPTURES_MAX {
             return Err(MatchError::Malformed("too many captures"));
-        };
-        *slot = capture;
-        self.level += 1;
+        }
+        self.captures.push(capture);
         let found = self.run(at, item)?;
         if found.is_none() {
-            self.level -= 1;
+            self.captures.pop();
         }
         Ok(found)
     }
 
     fn end_capture(&mut self, at: usize, item: usize) -> MatchResult {
-        let open = (0..self.level)
+        let open = (0..self.captures.len())
             .rev()
             .find_map(|index| match self.captures[index] {
                 Capture::Open(start) => Some((index, start)),
@@ -291,7 +352,7 @@ impl<'a> Matcher<'a> {
     /// `%1` to `%9`: the text of an earlier capture.
     fn match_capture(&mut self, at: usize, digit: u8) -> MatchResult {
         let index = usize::from(digit).wrapping_sub(usize::from(b'1'));
-        match self.captures[..self.level].get(index) {
+        match self.captures.get(index) {
             None | Some(Capture::Open(_)) => Err(MatchError::Malformed("invalid capture index")),
             Some(Capture::Position(_)) => Ok(None),
             Some(&Capture::Text(start, end)) => {
@@ -413,20 +474,54 @@ impl<'a> Matcher<'a> {
     }
 }
 
+/// The letters of the classes, such as `%a`.
+const CLASS_LETTERS: &[u8] = b"acdlpsuwxz";
+
+/// For each byte, one bit for each of [`CLASS_LETTERS`] that it belongs to.
+static CLASSES_OF_BYTE: [u16; 256] = {
+    let mut all = [0; 256];
+    let mut at = 0;
+    while at < all.len() {
+        let byte = at as u8;
+        let is_in = [
+            byte.is_ascii_alphabetic(),
+            byte.is_ascii_control(),
+            byte.is_ascii_digit(),
+            byte.is_ascii_lowercase(),
+            byte.is_ascii_punctuation(),
+            is_space(byte),
+            byte.is_ascii_uppercase(),
+            byte.is_ascii_alphanumeric(),
+            byte.is_ascii_hexdigit(),
+            byte == 0,
+        ];
+        let mut class = 0;
+        while class < is_in.len() {
+            all[at] |= (is_in[class] as u16) << class;
+            class += 1;
+        }
+        at += 1;
+    }
+    all
+};
+
+/// The bit of each class's letter, in either case; 0 for other bytes.
+static BIT_OF_LETTER: [u16; 256] = {
+    let mut all = [0; 256];
+    let mut class = 0;
+    while class < CLASS_LETTERS.len() {
+        all[CLASS_LETTERS[class] as usize] = 1 << class;
+        all[CLASS_LETTERS[class].to_ascii_uppercase() as usize] = 1 << class;
+        class += 1;
+    }
+    all
+};
+
 /// Whether a byte is in a class such as `%a`. An upper-case letter negates the class.
+#[inline]
 fn in_class(byte: u8, class: u8) -> bool {
-    let is_in = match class.to_ascii_lowercase() {
-        b'a' => byte.is_ascii_alphabetic(),
-        b'c' => byte.is_ascii_control(),
-        b'd' => byte.is_ascii_digit(),
-        b'l' => byte.is_ascii_lowercase(),
-        b'p' => byte.is_ascii_punctuation(),
-        b's' => byte.is_ascii_whitespace() || byte == 0x0B,
-        b'u' => byte.is_ascii_uppercase(),
-        b'w' => byte.is_ascii_alphanumeric(),
-        b'x' => byte.is_ascii_hexdigit(),
-        b'z' => byte == 0,
-        _ => return class == byte,
-    };
-    is_in != class.is_ascii_uppercase()
+    match BIT_OF_LETTER[usize::from(class)] {
+        0 => class == byte,
+        bit => (CLASSES_OF_BYTE[usize::from(byte)] & bit != 0) != class.is_ascii_uppercase(),
+    }
 }

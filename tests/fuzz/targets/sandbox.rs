@@ -9,12 +9,10 @@ use std::cell::RefCell;
 
 use larder::base::version::RedisVersion;
 use larder::resp::args::{Args, OwnedArgs};
-use larder::resp::reply::Proto;
-use larder::script::engine::{CompiledCode, RunInput};
-use larder::script::functions::header;
-use larder::script::functions::library::FunctionInterpreter;
+use larder::resp::reply::{Proto, Reply};
+use larder::script::engine::{CompiledCode, Engine, LuaEnvironment, RunInput};
+use larder::script::functions::{header, library};
 use larder::script::host::{Host, ScriptAbort, ScriptLogLevel};
-use mlua::Value;
 
 const LIBRARY: &[u8] = include_bytes!("sandbox.lua");
 const ACTIONS_MAX: usize = 24;
@@ -84,28 +82,24 @@ impl Host for StoppingHost {
 
 /// An interpreter with the library's two functions.
 struct Loaded {
-    interpreter: FunctionInterpreter,
+    engine: Engine,
     run: CompiledCode,
     inspect: CompiledCode,
 }
 
 fn load() -> Loaded {
-    let mut interpreter =
-        FunctionInterpreter::new(AMPLE_BYTES, RedisVersion::default()).expect("memory");
+    let mut engine = Engine::new(
+        LuaEnvironment::Functions,
+        AMPLE_BYTES,
+        RedisVersion::default(),
+    );
     let code = header::parse(LIBRARY).expect("a header").code;
-    let registered = interpreter
-        .load(&mut StoppingHost::after(u32::MAX), code)
-        .expect("a library");
-    let run = interpreter
-        .function(registered[0].number)
-        .expect("a function");
-    let inspect = interpreter
-        .function(registered[1].number)
-        .expect("a function");
+    let registered =
+        library::load(&mut engine, &mut StoppingHost::after(u32::MAX), code).expect("a library");
     Loaded {
-        interpreter,
-        run,
-        inspect,
+        engine,
+        run: registered[0].code,
+        inspect: registered[1].code,
     }
 }
 
@@ -124,17 +118,21 @@ pub fn run(input: &[u8]) {
         argv: argv.as_args(),
     };
     LOADED.with_borrow_mut(|loaded| {
-        let engine = loaded.interpreter.engine();
+        let engine = &mut loaded.engine;
         engine.set_limit((usize::from(*memory) + 1) * MEMORY_STEP_BYTES);
         let mut host = StoppingHost::after(u32::from(*checkpoints));
-        let failure = engine.run(&mut host, &loaded.run, input).err();
+        let failure = engine.run(&mut host, loaded.run, input).err();
 
         engine.set_limit(AMPLE_BYTES);
-        let inspected = engine.run(&mut StoppingHost::after(u32::MAX), &loaded.inspect, input);
-        assert_eq!(
-            inspected.expect("the interpreter is usable").into_value(),
-            Value::Boolean(false)
-        );
+        let inspected = engine.run(&mut StoppingHost::after(u32::MAX), loaded.inspect, input);
+        let mut reply = Reply::new(Proto::Resp2);
+        inspected
+            .expect("the interpreter is usable")
+            .write(&mut reply, &mut |_| {});
+        let mut fault = Vec::new();
+        reply.take_into(&mut fault);
+        assert_eq!(String::from_utf8_lossy(&fault), "$-1\r\n");
+
         let line = failure.map(|failure| String::from_utf8_lossy(&failure.line).into_owned());
         let line = line.unwrap_or_default();
         assert_eq!(line.starts_with(STOPPED), host.has_stopped, "{line}");

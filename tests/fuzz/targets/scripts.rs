@@ -1,21 +1,23 @@
-//! Fuzz target: the Lua libraries for JSON, MessagePack and C structures, and the arguments of
-//! `redis.call`.
+//! Fuzz target: the Lua libraries for JSON, MessagePack, C structures and patterns, and the
+//! arguments of `redis.call`.
 //!
-//! The first byte selects the library. No input may cause a panic, and the interpreter, whose
-//! memory is limited, stays usable. A decoded value can be encoded and decoded again with the same
-//! result. A command reaches the host unchanged, or not at all.
+//! The first byte selects the library. Each input runs with ample memory, and with so little that
+//! allocations fail. No input may cause a panic, and the interpreter stays usable. A decoded value
+//! can be encoded and decoded again with the same result. A command reaches the host unchanged, or
+//! not at all.
 
 use std::cell::RefCell;
 
+use larder::base::version::RedisVersion;
 use larder::resp::args::{Args, OwnedArgs};
 use larder::resp::reply::Proto;
 use larder::script::engine::{CompiledCode, Engine, LuaEnvironment, RunInput};
 use larder::script::host::{Host, ScriptAbort, ScriptLogLevel};
-use larder::script::stdlib::{bit, cjson, cmsgpack, structs};
-use mlua::{Function, Lua, LuaString};
 
 /// Memory limit of the interpreter in bytes.
 const MEMORY_MAX_BYTES: usize = 64 << 20;
+/// The small limit is this many times the first byte.
+const MEMORY_STEP_BYTES: usize = 16;
 
 const SCRIPT: &str = r"
 local function json(bytes)
@@ -50,9 +52,18 @@ local function structures(bytes)
     pcall(struct.pack, format, data, 1, data, 2.5, data, -3, data)
     pcall(bit.tohex, data, #format)
 end
-return function(kind, bytes)
-    if kind == 0 then json(bytes) elseif kind == 1 then packed(bytes) else structures(bytes) end
-end";
+local function patterns(bytes)
+    local pattern, subject = string.sub(bytes, 1, 8), string.sub(bytes, 9, 72)
+    local is_found, first, last = pcall(string.find, subject, pattern)
+    local is_replaced, same = pcall(string.gsub, subject, pattern, function() end)
+    assert(not is_replaced or same == subject, 'another subject')
+    assert(not is_found or not first or last <= #subject, 'a match behind the end')
+    pcall(string.gsub, subject, pattern, subject)
+    pcall(function() for _ in string.gmatch(subject, pattern) do end end)
+    pcall(string.format, pattern, subject, #subject)
+end
+local libraries = {json, packed, structures, patterns}
+libraries[string.byte(ARGV[1]) % 4 + 1](string.sub(ARGV[1], 2))";
 
 /// Most arguments of a command.
 const WORDS_MAX: usize = 1000;
@@ -100,11 +111,22 @@ impl Host for RecordingHost {
     }
 }
 
-fn engine() -> (Engine, CompiledCode) {
-    let engine =
-        Engine::new(LuaEnvironment::Scripts, MEMORY_MAX_BYTES, |_, _| Ok(())).expect("memory");
-    let code = engine.compile(CALLING_SCRIPT.as_bytes()).expect("a script");
-    (engine, code)
+fn engine(script: &str) -> RefCell<(Engine, CompiledCode)> {
+    let mut engine = Engine::new(
+        LuaEnvironment::Scripts,
+        MEMORY_MAX_BYTES,
+        RedisVersion::default(),
+    );
+    let code = engine.compile(script.as_bytes()).expect("a script");
+    RefCell::new((engine, code))
+}
+
+fn input(argv: &OwnedArgs) -> RunInput<'_> {
+    RunInput {
+        name: "fuzz",
+        keys: Args::new(&[], &[]),
+        argv: argv.as_args(),
+    }
 }
 
 fn call_command(bytes: &[u8]) {
@@ -115,53 +137,36 @@ fn call_command(bytes: &[u8]) {
         _ => Some(word.to_vec()),
     };
     let argv = OwnedArgs::from_slices(&words);
-    let input = RunInput {
-        name: "fuzz",
-        keys: Args::new(&[], &[]),
-        argv: argv.as_args(),
-    };
     let mut host = RecordingHost::default();
-    ENGINE.with_borrow_mut(|(engine, code)| {
-        drop(engine.run(&mut host, code, input).expect("it ends"))
+    CALLER.with_borrow_mut(|(engine, code)| {
+        engine.run(&mut host, *code, input(&argv)).expect("it ends");
     });
     assert_eq!(host.0, words.iter().map(argument).collect());
 }
 
-fn interpreter() -> (Lua, Function) {
-    let lua = Lua::new();
-    let globals = lua.globals();
-    globals
-        .raw_set("cjson", cjson::open(&lua).expect("memory"))
-        .expect("memory");
-    globals
-        .raw_set("cmsgpack", cmsgpack::open(&lua).expect("memory"))
-        .expect("memory");
-    globals
-        .raw_set("struct", structs::open(&lua).expect("memory"))
-        .expect("memory");
-    globals
-        .raw_set("bit", bit::open(&lua).expect("memory"))
-        .expect("memory");
-    lua.set_memory_limit(MEMORY_MAX_BYTES)
-        .expect("an allocator of its own");
-    let run = lua.load(SCRIPT).eval().expect("a function");
-    (lua, run)
-}
-
 thread_local! {
-    static INTERPRETER: (Lua, Function) = interpreter();
-    static ENGINE: RefCell<(Engine, CompiledCode)> = RefCell::new(engine());
+    static LIBRARIES: RefCell<(Engine, CompiledCode)> = engine(SCRIPT);
+    static CALLER: RefCell<(Engine, CompiledCode)> = engine(CALLING_SCRIPT);
 }
 
-pub fn run(input: &[u8]) {
-    let Some((kind, bytes)) = input.split_first() else {
+pub fn run(bytes: &[u8]) {
+    let Some((first, rest)) = bytes.split_first() else {
         return;
     };
-    call_command(bytes);
-    INTERPRETER.with(|(lua, run)| {
-        let text: LuaString = lua.create_string(bytes).expect("memory");
-        if let Err(error) = run.call::<()>((kind % 3, text)) {
-            panic!("{error}");
+    call_command(rest);
+
+    let argv = OwnedArgs::from_slices(&[bytes]);
+    LIBRARIES.with_borrow_mut(|(engine, code)| {
+        let mut run_with = |limit_bytes| {
+            engine.set_limit(limit_bytes);
+            engine
+                .run(&mut RecordingHost::default(), *code, input(&argv))
+                .err()
+        };
+
+        if let Some(failure) = run_with(usize::from(*first) * MEMORY_STEP_BYTES) {
+            assert!(failure.is_out_of_memory(), "{failure:?}");
         }
+        assert_eq!(run_with(MEMORY_MAX_BYTES), None);
     });
 }

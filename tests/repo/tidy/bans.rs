@@ -45,25 +45,8 @@ const BANS: &[Ban] = &[
     Ban {
         words: &["for_each"],
         within: &["src/", "tests/"],
-        // A method of mlua's tables, which saves the allocations of their iterator.
-        except: &[
-            "src/script/stdlib/args.rs",
-            "src/script/stdlib/cjson/write.rs",
-            "src/script/stdlib/cmsgpack/write.rs",
-        ],
-        instead: "write a for loop, or if let for an Option",
-    },
-    Ban {
-        words: &["create_function"],
-        within: &["src/"],
-        except: &["src/script/callback.rs", "src/script/stdlib/tests/mod.rs"],
-        instead: "use script::callback::create, which is safe at Lua's nesting limit",
-    },
-    Ban {
-        words: &["set_global_hook", "HookTriggers"],
-        within: &["src/"],
         except: &[],
-        instead: "use the hook of script::c_api, because mlua's hooks show its userdata to scripts",
+        instead: "write a for loop, or if let for an Option",
     },
     Ban {
         words: &["unsafe"],
@@ -73,7 +56,8 @@ const BANS: &[Ban] = &[
             "src/base/os/resolver.rs",
             "src/store/cpu.rs",
             "src/store/compression/training.rs",
-            "src/script/c_api.rs",
+            "src/script/lua/interpreter.rs",
+            "src/script/lua/stack.rs",
         ],
         instead: "it needs a measured gain or another real need, a stated invariant, a fuzz target and an exception here",
     },

@@ -8,7 +8,7 @@ use crate::scripting::eval::{
     READ_KEYS_NOTED, WRITE_KEYS_NOTED, monitor_refused, parse_keys_and_argv, permissions, row,
     run_on_engine,
 };
-use crate::scripting::function::interpreter_cache::{FunctionCache, LoadedFunction, NOT_FOUND};
+use crate::scripting::function::interpreter_cache::{FunctionCache, LoadedFunction};
 use crate::scripting::function::manage::with_cache;
 use larder_hub::scripting::running::ScriptKind;
 use larder_resp::args::Args;
@@ -50,18 +50,22 @@ fn run_loaded(
         parse_keys_and_argv(args, 2, Error::Fixed("ERR Bad number of keys provided"))?;
     let permissions = permissions(cx, function.flags, ScriptKind::Function)?;
     let mut reply = cache.reply.take();
-    let interpreter = cache.interpreter(cx)?;
-    let Some(code) = interpreter.function(loaded.number) else {
-        return Err(NOT_FOUND);
-    };
+    let engine = cache.interpreter(cx);
 
     let input = RunInput {
         name: &function.name,
         keys,
         argv,
     };
-    let engine = interpreter.engine();
-    let result = run_on_engine(cx, engine, &code, input, args, permissions, &mut reply);
+    let result = run_on_engine(
+        cx,
+        engine,
+        loaded.code,
+        input,
+        args,
+        permissions,
+        &mut reply,
+    );
     cache.reply = reply;
     result
 }

@@ -13,15 +13,16 @@ use ahash::RandomState;
 
 use crate::core::context::Cx;
 use crate::scripting::host::log_line;
-use crate::scripting::interpreter_cache::{ReportedMemory, failure_to_error};
+use crate::scripting::interpreter_cache::ReportedMemory;
 use larder_base::clock::Clock;
 use larder_hub::Hub;
 use larder_hub::scripting::functions::{Function, Library};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
+use larder_script::engine::{CompiledCode, Engine, LuaEnvironment};
 use larder_script::functions::header;
-use larder_script::functions::library::{FunctionInterpreter, RegisteredFunction};
+use larder_script::functions::library::{self, RegisteredFunction};
 use larder_script::host::{Host, ScriptAbort, ScriptLogLevel};
 
 /// Longest time to load a function library.
@@ -31,8 +32,7 @@ const LIBRARY_LOAD_MAX_MS: u64 = 500;
 pub(crate) struct LoadedFunction {
     library: Arc<Library>,
     index: usize,
-    /// The function's number in the [`FunctionInterpreter`].
-    pub number: i64,
+    pub code: CompiledCode,
 }
 
 impl LoadedFunction {
@@ -43,19 +43,19 @@ impl LoadedFunction {
 }
 
 /// The error for an unknown function.
-pub(crate) const NOT_FOUND: Error = Error::Fixed("ERR Function not found");
+const NOT_FOUND: Error = Error::Fixed("ERR Function not found");
 
 /// A library in the interpreter.
 struct LoadedLibrary {
     name: String,
-    /// Numbers of its functions, in order of registration.
-    numbers: Vec<i64>,
+    /// Its functions, in order of registration.
+    functions: Vec<CompiledCode>,
 }
 
 /// A worker's interpreter for functions and its loaded libraries.
 #[derive(Default)]
 pub(crate) struct FunctionCache {
-    interpreter: Option<FunctionInterpreter>,
+    interpreter: Option<Engine>,
     /// The node's count of removals at the last look-up.
     removals: u64,
     /// Loaded libraries by library ID.
@@ -107,10 +107,10 @@ impl FunctionCache {
                 .iter()
                 .map(|one| &one.name)
                 .eq(library.functions.iter().map(|one| &one.name));
-            let numbers = registered.iter().map(|function| function.number);
+            let functions = registered.iter().map(|function| function.code);
             if !is_same {
                 // A library must register the same functions on every worker.
-                self.unload(numbers);
+                self.unload(functions);
                 return Err(Error::err(format_args!(
                     "Library '{}' registered other functions than on FUNCTION LOAD: load it again",
                     library.name
@@ -121,19 +121,19 @@ impl FunctionCache {
                 library.id,
                 LoadedLibrary {
                     name: library.name.clone(),
-                    numbers: numbers.collect(),
+                    functions: functions.collect(),
                 },
             );
         }
 
-        let number = self
+        let code = self
             .loaded
             .get(&library.id)
-            .and_then(|loaded| loaded.numbers.get(at).copied());
+            .and_then(|loaded| loaded.functions.get(at).copied());
         Ok(LoadedFunction {
             library,
             index: at,
-            number: number.ok_or(NOT_FOUND)?,
+            code: code.ok_or(NOT_FOUND)?,
         })
     }
 
@@ -146,54 +146,43 @@ impl FunctionCache {
         self.removals = removals;
         self.called.clear();
         let current = hub.scripting.functions.current();
-        let removed: Vec<i64> = self
+        let removed: Vec<CompiledCode> = self
             .loaded
             .extract_if(|id, loaded| {
                 current
                     .get(&loaded.name)
                     .is_none_or(|library| library.id != *id)
             })
-            .flat_map(|(_, loaded)| loaded.numbers)
+            .flat_map(|(_, loaded)| loaded.functions)
             .collect();
         self.unload(removed.into_iter());
     }
 
-    fn unload(&mut self, numbers: impl Iterator<Item = i64>) {
+    fn unload(&mut self, functions: impl Iterator<Item = CompiledCode>) {
         if let Some(interpreter) = &mut self.interpreter {
-            interpreter.unregister(numbers);
+            for code in functions {
+                interpreter.release(code);
+            }
         }
     }
 
-    /// Drops a tainted interpreter. Call only where no number of a function is in use: the next one
-    /// gives them to others.
+    /// Drops a tainted interpreter. Call only where no code of a function is in use: in the next
+    /// interpreter, that would name another function.
     fn clear_if_tainted(&mut self) {
-        if self
-            .interpreter
-            .as_mut()
-            .is_some_and(|old| old.engine().is_tainted())
-        {
+        if self.interpreter.as_ref().is_some_and(Engine::is_tainted) {
             self.clear();
         }
     }
 
     /// The interpreter, created if there is none.
-    ///
-    /// # Errors
-    /// Out of memory.
-    pub(crate) fn interpreter(
-        &mut self,
-        cx: &mut Cx<'_>,
-    ) -> Result<&mut FunctionInterpreter, Error> {
-        let limit_bytes = cx.hub.heap_limit_bytes(cx.worker.config());
-        let interpreter = match &mut self.interpreter {
-            Some(interpreter) => interpreter,
-            absent @ None => {
-                let new = FunctionInterpreter::new(limit_bytes, cx.worker.config().redis_version);
-                absent.insert(new.map_err(failure_to_error)?)
-            }
-        };
-        interpreter.engine().set_limit(limit_bytes);
-        Ok(interpreter)
+    pub(crate) fn interpreter(&mut self, cx: &Cx<'_>) -> &mut Engine {
+        let config = cx.worker.config();
+        let limit_bytes = cx.hub.heap_limit_bytes(config);
+        let interpreter = self.interpreter.get_or_insert_with(|| {
+            Engine::new(LuaEnvironment::Functions, limit_bytes, config.redis_version)
+        });
+        interpreter.set_limit(limit_bytes);
+        interpreter
     }
 
     /// Runs a new library to learn its functions. It does not stay loaded.
@@ -203,7 +192,7 @@ impl FunctionCache {
     pub(crate) fn describe(&mut self, cx: &mut Cx<'_>, source: &[u8]) -> Result<Library, Error> {
         self.clear_if_tainted();
         let (name, registered) = self.load(cx, source)?;
-        self.unload(registered.iter().map(|function| function.number));
+        self.unload(registered.iter().map(|function| function.code));
 
         let functions = registered
             .into_iter()
@@ -240,19 +229,14 @@ impl FunctionCache {
             .mono_ns()
             .saturating_add(LIBRARY_LOAD_MAX_MS * 1_000_000);
         let mut host = LoadHost { clock, deadline_ns };
-        let registered = self
-            .interpreter(cx)?
-            .load(&mut host, library.code)
-            .map_err(Error::err)?;
+        let registered =
+            library::load(self.interpreter(cx), &mut host, library.code).map_err(Error::err)?;
         Ok((library.name, registered))
     }
 
     /// Reports the interpreter's memory to the hub. Call after every run.
     pub(crate) fn report_memory(&mut self, hub: &Hub) {
-        let used_bytes = self
-            .interpreter
-            .as_mut()
-            .map_or(0, |interpreter| interpreter.engine().free_result());
+        let used_bytes = self.interpreter.as_mut().map_or(0, Engine::free_result);
         if let Some(change) = self.reported_memory.update(used_bytes) {
             hub.scripting.functions.add_interpreter_bytes(change);
         }

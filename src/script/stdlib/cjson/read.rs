@@ -4,7 +4,10 @@
 //! text. It accepts what lua-cjson accepts, which is more than JSON: all numbers that C's `strtod`
 //! reads, if invalid numbers are allowed, and strings that are not UTF-8. A NUL ends the text.
 
-use super::super::number;
+use smallvec::SmallVec;
+
+use super::find_byte;
+use crate::convert::number_parse;
 
 /// An error in the text. Positions are in bytes, as in lua-cjson.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -105,8 +108,10 @@ pub(crate) struct JsonReader<'a> {
     at: usize,
     /// Start of the last token, or the position of the error in it.
     token_at: usize,
-    string: Vec<u8>,
-    open: Vec<Container>,
+    /// The last string, if it has no escapes. Otherwise it is in `unescaped`.
+    plain: Option<&'a [u8]>,
+    unescaped: Vec<u8>,
+    open: SmallVec<Container, 16>,
     state: ReaderState,
     allows_invalid_numbers: bool,
     depth_max: usize,
@@ -131,8 +136,9 @@ impl<'a> JsonReader<'a> {
             text,
             at: 0,
             token_at: 0,
-            string: Vec::new(),
-            open: Vec::new(),
+            plain: None,
+            unescaped: Vec::new(),
+            open: SmallVec::new(),
             state: ReaderState::BeforeValue,
             allows_invalid_numbers,
             depth_max,
@@ -141,7 +147,7 @@ impl<'a> JsonReader<'a> {
 
     /// The string or key of the last event.
     pub(crate) fn text(&self) -> &[u8] {
-        &self.string
+        self.plain.unwrap_or(&self.unescaped)
     }
 
     /// The next event. Do not call again after [`JsonEvent::Done`].
@@ -314,7 +320,7 @@ impl<'a> JsonReader<'a> {
     }
 
     fn number_token(&mut self) -> JsonToken {
-        match number::parse_prefix(self.rest()) {
+        match number_parse::parse_prefix(self.rest()) {
             Some((value, length)) => {
                 self.at += length;
                 JsonToken::Number(value)
@@ -325,15 +331,18 @@ impl<'a> JsonReader<'a> {
 
     fn string_token(&mut self) -> JsonToken {
         self.at += 1;
-        self.string.clear();
+        self.unescaped.clear();
         loop {
-            let unescaped = self
-                .rest()
-                .iter()
-                .take_while(|byte| !matches!(byte, b'"' | b'\\' | 0))
-                .count();
-            self.string.extend_from_slice(&self.rest()[..unescaped]);
-            self.at += unescaped;
+            let rest = self.rest();
+            let is_special = |byte| (byte == b'"') | (byte == b'\\') | (byte == 0);
+            let part = &rest[..find_byte(rest, is_special).unwrap_or(rest.len())];
+            self.at += part.len();
+
+            let is_whole = self.unescaped.is_empty() && self.peek(0) == b'"';
+            self.plain = is_whole.then_some(part);
+            if !is_whole {
+                self.unescaped.extend_from_slice(part);
+            }
 
             match self.peek(0) {
                 b'"' => {
@@ -355,14 +364,14 @@ impl<'a> JsonReader<'a> {
                     let Some((code, length)) = self.code_point() else {
                         return self.fault("invalid unicode escape code");
                     };
-                    self.string
+                    self.unescaped
                         .extend_from_slice(code.encode_utf8(&mut [0; 4]).as_bytes());
                     self.at += length;
                     continue;
                 }
                 _ => return self.fault("invalid escape code"),
             };
-            self.string.push(byte);
+            self.unescaped.push(byte);
             self.at += 2;
         }
     }

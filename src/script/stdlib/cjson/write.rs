@@ -1,298 +1,223 @@
 //! The JSON writer behind `cjson.encode`. It keeps one frame for each open table and does not
 //! recurse.
-//!
-//! A table without nested tables is written in one `for_each`. Other tables are walked step by
-//! step, because a nested `for_each` would use the native stack.
 
-use super::super::args::{CallArgs, CallError, StepCounter, for_each_pair};
-use super::super::{DEPTH_MAX, TOO_LONG};
-use super::{CjsonSettings, InvalidNumbers};
-use crate::convert::number_format::format_g;
-use crate::readonly_tables::type_name;
-use mlua::{Function, Table, Value};
+use smallvec::SmallVec;
+
+use super::super::{DEPTH_MAX, OUTPUT_FIRST_BYTES, check_output};
+use super::find_byte;
+use super::settings::{Setting, Settings};
+use crate::convert::number_format::NumberText;
+use crate::lua::{Error, Result, Stack, Value, Walk};
 
 /// A table that is being written.
-enum TableFrame {
+enum EncodedTable {
     Array {
-        table: Table,
-        next: i32,
+        table: usize,
+        written: i32,
         length: i32,
     },
     Object {
-        table: Table,
-        key: Value,
+        walk: Walk,
         is_first: bool,
     },
 }
 
-/// The result of a first pass over a table.
-struct TableLayout {
-    /// The highest index if all keys are positive integers. The table is written as an array if
-    /// this is at least 1.
-    length: Option<i32>,
-    holds_tables: bool,
+/// Removes the value on top, and returns its JSON text.
+///
+/// # Errors
+/// The value contains something that JSON cannot express, or exceeds a limit.
+pub(super) fn pop_as_json(stack: &mut Stack<'_>, settings: Settings) -> Result<Vec<u8>> {
+    let mut writer = JsonWriter {
+        stack,
+        settings,
+        out: Vec::with_capacity(OUTPUT_FIRST_BYTES),
+        open: SmallVec::new(),
+    };
+
+    writer.value()?;
+    while writer.push_next()? {
+        writer.value()?;
+    }
+    Ok(writer.out)
 }
 
-/// Writes one JSON text.
-pub(super) struct JsonWriter<'a> {
-    settings: CjsonSettings,
-    /// Lua's function `next`, which ignores metamethods.
-    next: &'a Function,
+struct JsonWriter<'a, 's> {
+    stack: &'a mut Stack<'s>,
+    settings: Settings,
     out: Vec<u8>,
-    max_bytes: usize,
-    steps: StepCounter<'a>,
-    frames: Vec<TableFrame>,
+    open: SmallVec<EncodedTable, 8>,
 }
 
-impl<'a> JsonWriter<'a> {
-    /// A writer for the call `args`.
-    pub(super) fn new(args: &CallArgs<'a>, settings: CjsonSettings, next: &'a Function) -> Self {
-        let max_bytes = args.output_max();
-        let steps = args.steps();
-        Self {
-            settings,
-            next,
-            out: Vec::new(),
-            max_bytes,
-            steps,
-            frames: Vec::new(),
-        }
-    }
-
-    /// Returns the JSON text of `value`.
-    ///
-    /// # Errors
-    /// The value contains something that JSON cannot express, or exceeds a limit.
-    pub(super) fn text_of(mut self, value: &Value) -> Result<Vec<u8>, CallError> {
-        self.value(value)?;
-        while let Some(frame) = self.frames.last_mut() {
-            match frame {
-                TableFrame::Array { next, length, .. } if *next >= *length => {
-                    self.out.push(b']');
-                    self.frames.pop();
-                }
-                TableFrame::Array { table, next, .. } => {
-                    *next += 1;
-                    if *next > 1 {
-                        self.out.push(b',');
+impl JsonWriter<'_, '_> {
+    /// Brings the next value of the open tables to the top, and closes those that have none.
+    fn push_next(&mut self) -> Result<bool> {
+        while let Some(open) = self.open.last_mut() {
+            match open {
+                EncodedTable::Array {
+                    table,
+                    written,
+                    length,
+                } => {
+                    if written < length {
+                        if *written > 0 {
+                            self.out.push(b',');
+                        }
+                        *written += 1;
+                        self.stack.push_element(*table, *written)?;
+                        return Ok(true);
                     }
-                    let value: Value = table.raw_get(i64::from(*next))?;
-                    self.value(&value)?;
+                    self.out.push(b']');
                 }
-                TableFrame::Object { .. } => self.next_pair()?,
+                EncodedTable::Object { walk, is_first } => {
+                    if self.stack.next_pair(walk) {
+                        if !std::mem::take(is_first) {
+                            self.out.push(b',');
+                        }
+                        let key = walk.key;
+                        self.key(key)?;
+                        return Ok(true);
+                    }
+                    self.out.push(b'}');
+                }
             }
+            self.stack.pop(1);
+            self.open.pop();
         }
-        Ok(self.out)
+        Ok(false)
     }
 
-    fn next_pair(&mut self) -> Result<(), CallError> {
-        let Some(TableFrame::Object {
-            table,
-            key,
-            is_first,
-        }) = self.frames.last_mut()
-        else {
-            return Ok(());
-        };
-        let (next, value): (Value, Value) = self.next.call((&*table, std::mem::take(key)))?;
-        if next.is_nil() {
-            self.out.push(b'}');
-            self.frames.pop();
-            return Ok(());
-        }
-        if !std::mem::take(is_first) {
-            self.out.push(b',');
-        }
-        key.clone_from(&next);
-        self.key(&next)?;
-        self.value(&value)
-    }
+    /// Writes and removes the value on top, or opens it if it is a table.
+    fn value(&mut self) -> Result {
+        let context = self.stack.context();
+        context.count_steps(1)?;
 
-    fn value(&mut self, value: &Value) -> Result<(), CallError> {
-        self.steps.step()?;
-        match value {
-            Value::Table(table) => return self.table(table),
-            Value::String(text) => self.string(&text.as_bytes())?,
-            Value::Integer(number) => self.number(*number as f64, value)?,
-            Value::Number(number) => self.number(*number, value)?,
+        let max_bytes = context.bridge.output_max_bytes.get();
+        match self.stack.last() {
+            Value::Table => return self.open_table(),
+            Value::String(text) => write_string(text, &mut self.out, max_bytes),
+            Value::Number(number) => self.number(number)?,
             Value::Boolean(true) => self.out.extend_from_slice(b"true"),
             Value::Boolean(false) => self.out.extend_from_slice(b"false"),
-            Value::Nil => self.out.extend_from_slice(b"null"),
-            Value::LightUserData(pointer) if pointer.0.is_null() => {
-                self.out.extend_from_slice(b"null")
-            }
-            _ => return Err(unsupported_value(value, "type not supported")),
+            Value::Nil | Value::Null => self.out.extend_from_slice(b"null"),
+            other => return Err(self.refuse(other.type_name(), "type not supported")),
         }
-        if self.out.len() > self.max_bytes {
-            Err(CallError::Text(TOO_LONG.to_owned()))
-        } else {
-            Ok(())
-        }
+        self.stack.pop(1);
+        check_output(self.stack, self.out.len())
     }
 
-    /// Writes a string. Escapes can make it six times as long, so the limit is checked for each
-    /// part.
-    fn string(&mut self, text: &[u8]) -> Result<(), CallError> {
-        const PART_BYTES: usize = 64 << 10;
-        self.out.push(b'"');
-        for part in text.chunks(PART_BYTES) {
-            write_escaped(part, &mut self.out);
-            if self.out.len() > self.max_bytes {
-                return Err(CallError::Text(TOO_LONG.to_owned()));
-            }
-        }
-        self.out.push(b'"');
-        Ok(())
-    }
-
-    fn number(&mut self, number: f64, value: &Value) -> Result<(), CallError> {
-        match self.settings.encode_invalid_numbers {
-            _ if number.is_finite() => {}
-            InvalidNumbers::Reject => {
-                return Err(unsupported_value(value, "must not be NaN or Inf"));
-            }
-            InvalidNumbers::Accept if number.is_nan() => {
-                self.out.extend_from_slice(b"nan");
-                return Ok(());
-            }
-            InvalidNumbers::Accept => {}
-            InvalidNumbers::Null => {
-                self.out.extend_from_slice(b"null");
-                return Ok(());
-            }
-        }
-        format_g(number, self.settings.encode_number_precision, &mut self.out);
-        Ok(())
-    }
-
-    fn key(&mut self, key: &Value) -> Result<(), CallError> {
-        match key {
-            Value::String(text) => self.string(&text.as_bytes())?,
-            Value::Integer(_) | Value::Number(_) => {
-                self.out.push(b'"');
-                self.value(key)?;
-                self.out.push(b'"');
-            }
+    fn number(&mut self, number: f64) -> Result {
+        match self.settings.number(Setting::EncodeInvalidNumbers) {
+            0 if !number.is_finite() => return Err(self.refuse("number", "must not be NaN or Inf")),
+            1 if number.is_nan() => self.out.extend_from_slice(b"nan"),
+            2 if !number.is_finite() => self.out.extend_from_slice(b"null"),
             _ => {
-                return Err(unsupported_value(
-                    key,
-                    "table key must be a number or string",
-                ));
+                let digits = self.settings.number(Setting::NumberPrecision);
+                let text = NumberText::with_digits(number, digits);
+                self.out.extend_from_slice(text.as_ref());
+            }
+        }
+        Ok(())
+    }
+
+    fn key(&mut self, slot: usize) -> Result {
+        let max_bytes = self.stack.context().bridge.output_max_bytes.get();
+        match self.stack.get(slot) {
+            Value::String(text) => write_string(text, &mut self.out, max_bytes),
+            Value::Number(number) => {
+                self.out.push(b'"');
+                self.number(number)?;
+                self.out.push(b'"');
+            }
+            other => {
+                return Err(self.refuse(other.type_name(), "table key must be a number or string"));
             }
         }
         self.out.push(b':');
-        Ok(())
+        check_output(self.stack, self.out.len())
     }
 
-    fn table(&mut self, table: &Table) -> Result<(), CallError> {
-        let depth = self.frames.len() + 1;
-        if depth > self.settings.encode_max_depth.min(DEPTH_MAX) {
-            return Err(CallError::Text(format!(
-                "Cannot serialise, excessive nesting ({depth})"
-            )));
+    fn open_table(&mut self) -> Result {
+        let depth = self.open.len() + 1;
+        if depth > self.settings.number(Setting::EncodeMaxDepth).min(DEPTH_MAX) {
+            let text = format!("Cannot serialise, excessive nesting ({depth})");
+            return Err(self.stack.fail(text));
         }
 
-        let layout = self.inspect_table(table)?;
-        if let Some(length) = layout.length.filter(|length| *length > 0) {
+        let table = self.stack.top();
+        let length = self.array_length(table)?;
+        if length > 0 {
             self.out.push(b'[');
-            self.frames.push(TableFrame::Array {
-                table: table.clone(),
-                next: 0,
+            self.open.push(EncodedTable::Array {
+                table,
+                written: 0,
                 length,
             });
-            return Ok(());
-        }
-
-        self.out.push(b'{');
-        if layout.holds_tables {
-            self.frames.push(TableFrame::Object {
-                table: table.clone(),
-                key: Value::Nil,
+        } else {
+            self.out.push(b'{');
+            self.open.push(EncodedTable::Object {
+                walk: self.stack.start_walk(table)?,
                 is_first: true,
             });
-            return Ok(());
         }
-
-        let mut is_first = true;
-        for_each_pair(table, |key, value| {
-            if !std::mem::take(&mut is_first) {
-                self.out.push(b',');
-            }
-            self.key(key)?;
-            self.value(value)
-        })?;
-
-        self.out.push(b'}');
         Ok(())
     }
 
-    fn inspect_table(&mut self, table: &Table) -> Result<TableLayout, CallError> {
-        let mut highest = 0_i32;
-        let mut items = 0_i64;
-        let mut is_array = true;
-        let mut holds_tables = false;
-        table.for_each(|key: Value, value: Value| {
-            self.steps.step()?;
-            holds_tables |= value.is_table();
-
-            let index = match key {
-                Value::Integer(index) => index as f64,
-                Value::Number(index) => index,
-                _ => 0.0,
+    /// The highest index if all keys are positive integers. A table without a positive length is
+    /// written as an object.
+    fn array_length(&mut self, table: usize) -> Result<i32> {
+        let mut highest = 0;
+        let mut items = 0;
+        let mut walk = self.stack.start_walk(table)?;
+        while self.stack.next_pair(&mut walk) {
+            self.stack.context().count_steps(1)?;
+            let index = match self.stack.get(walk.key) {
+                Value::Number(index) if index >= 1.0 && index.trunc() == index => index,
+                _ => {
+                    self.stack.end_walk(walk);
+                    return Ok(0);
+                }
             };
-            if index < 1.0 || index.trunc() != index {
-                is_array = false;
-                return Ok(());
-            }
 
             items += 1;
             if index > f64::from(highest) {
-                // As in Redis, an index beyond 32 bits makes the length negative, and the table an
-                // object.
-                highest = if index <= f64::from(i32::MAX) {
-                    index as i32
-                } else {
-                    i32::MIN
-                };
+                // As in Redis, an index beyond 32 bits makes the length negative.
+                highest = i32::try_from(index as i64).unwrap_or(i32::MIN);
             }
-            Ok(())
-        })?;
-
-        if !is_array {
-            return Ok(TableLayout {
-                length: None,
-                holds_tables,
-            });
         }
 
-        let CjsonSettings {
-            encode_sparse_ratio: ratio,
-            encode_sparse_safe: safe,
-            ..
-        } = self.settings;
-        let is_sparse =
-            ratio > 0 && i64::from(highest) > items * i64::from(ratio) && highest > safe;
-        if is_sparse && !self.settings.encode_sparse_convert {
-            return Err(CallError::Text(
-                "Cannot serialise table: excessively sparse array".to_owned(),
-            ));
+        let ratio = self.settings.number(Setting::SparseRatio);
+        let dense_max = (items * ratio).max(self.settings.number(Setting::SparseSafe));
+        if ratio == 0 || highest.max(0) as usize <= dense_max {
+            Ok(highest)
+        } else if self.settings.is_on(Setting::SparseConvert) {
+            Ok(0)
+        } else {
+            Err(self.refuse("table", "excessively sparse array"))
         }
+    }
 
-        Ok(TableLayout {
-            length: (!is_sparse).then_some(highest),
-            holds_tables,
-        })
+    fn refuse(&mut self, kind: &str, why: &str) -> Error {
+        self.stack.fail(format!("Cannot serialise {kind}: {why}"))
     }
 }
 
-fn unsupported_value(value: &Value, reason: &str) -> CallError {
-    CallError::Text(format!("Cannot serialise {}: {reason}", type_name(value)))
+/// Appends a string. Escapes can make it six times as long, so it ends early beyond `max_bytes`.
+fn write_string(text: &[u8], out: &mut Vec<u8>, max_bytes: usize) {
+    const PART_BYTES: usize = 64 << 10;
+    out.push(b'"');
+    for part in text.chunks(PART_BYTES) {
+        write_escaped(part, out);
+        if out.len() > max_bytes {
+            return;
+        }
+    }
+    out.push(b'"');
 }
 
 /// Appends `text` as a JSON string. Bytes that are not valid UTF-8 are copied.
-pub(super) fn write_escaped(text: &[u8], out: &mut Vec<u8>) {
+fn write_escaped(text: &[u8], out: &mut Vec<u8>) {
     let mut rest = text;
-    while let Some(unescaped) = rest.iter().position(|byte| is_escaped(*byte)) {
+    while let Some(unescaped) = find_byte(rest, is_escaped) {
         let (before, behind) = rest.split_at(unescaped);
         out.extend_from_slice(before);
         let (escaped, behind) = behind.split_first().unwrap_or((&0, &[]));
@@ -303,7 +228,7 @@ pub(super) fn write_escaped(text: &[u8], out: &mut Vec<u8>) {
 }
 
 fn is_escaped(byte: u8) -> bool {
-    matches!(byte, 0..=31 | b'"' | b'/' | b'\\' | 127)
+    (byte < 32) | (byte == b'"') | (byte == b'/') | (byte == b'\\') | (byte == 127)
 }
 
 fn write_escape(byte: u8, out: &mut Vec<u8>) {

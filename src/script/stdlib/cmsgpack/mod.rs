@@ -3,11 +3,11 @@
 pub(crate) mod read;
 mod write;
 
-use self::read::{MsgpackError, MsgpackItem, MsgpackReader};
-use self::write::MsgpackWriter;
-use super::args::{CallArgs, CallError, StepCounter, function};
-use super::{DEPTH_MAX, RESULTS_MAX};
-use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
+use smallvec::SmallVec;
+
+use self::read::{MsgpackItem, MsgpackReader};
+use super::{DEPTH_MAX, OUTPUT_FIRST_BYTES, RESULTS_MAX};
+use crate::lua::{Functions, Result, Stack};
 
 const NAME: &str = "cmsgpack";
 const VERSION: &str = "lua-cmsgpack 0.4.0";
@@ -20,215 +20,150 @@ pub(super) const TOO_MANY: &str =
 /// The error for containers nested deeper than [`DEPTH_MAX`].
 pub(super) const TOO_DEEP: &str = "stack overflow (in function mp_decode_to_lua_array)";
 
-/// Creates the library's table.
-///
-/// # Errors
-/// Out of memory.
-pub fn open(lua: &Lua) -> Result<Table> {
-    let table = lua.create_table()?;
-    table.raw_set("pack", function(lua, pack)?)?;
-    table.raw_set("unpack", function(lua, |args| unpack(args, 0, 0))?)?;
+const FUNCTIONS: &Functions = &[
+    ("pack", pack),
+    ("unpack", |stack| unpack(stack, 0, 0)),
+    ("unpack_one", |stack| {
+        let offset = stack.integer_or(2, 0)?;
+        unpack(stack, 1, offset)
+    }),
+    ("unpack_limit", |stack| {
+        let limit = stack.integer(2)?;
+        let offset = stack.integer_or(3, 0)?;
+        unpack(stack, limit, offset)
+    }),
+];
 
-    let unpack_one = |args: &CallArgs<'_>| {
-        let offset = args.integer_or(2, 0)?;
-        unpack(args, 1, offset)
-    };
-    table.raw_set("unpack_one", function(lua, unpack_one)?)?;
-    let unpack_limit = |args: &CallArgs<'_>| {
-        let limit = args.integer(2)?;
-        let offset = args.integer_or(3, 0)?;
-        unpack(args, limit, offset)
-    };
-    table.raw_set("unpack_limit", function(lua, unpack_limit)?)?;
-
+/// Pushes the library's table.
+pub(crate) fn open(stack: &mut Stack<'_>) -> Result {
+    let table = stack.push_library(FUNCTIONS)?;
     for (field, text) in [
         ("_NAME", NAME),
         ("_VERSION", VERSION),
         ("_COPYRIGHT", COPYRIGHT),
         ("_DESCRIPTION", DESCRIPTION),
     ] {
-        table.raw_set(field, text)?;
+        stack.set_field(table, field, |stack| stack.push_string(text))?;
     }
-    Ok(table)
+    Ok(())
 }
 
-fn pack(args: &CallArgs<'_>) -> Result<LuaString> {
-    if args.count() == 0 {
-        return Err(args.bad(0, "MessagePack pack needs input."));
+fn pack(stack: &mut Stack<'_>) -> Result {
+    if stack.argument_count() == 0 {
+        return Err(stack.bad(0, "MessagePack pack needs input."));
     }
-    let mut writer = MsgpackWriter::new(args);
-    for value in args.values() {
-        writer
-            .value(value, 0)
-            .map_err(|problem| problem.into_lua_error(args))?;
+
+    let mut out = Vec::with_capacity(OUTPUT_FIRST_BYTES);
+    for position in 1..=stack.argument_count() {
+        write::value(stack, position, 0, &mut out)?;
     }
-    args.lua().create_string(writer.out)
+    stack.push_string(out)
 }
 
 /// Unpacks up to `limit` values from `offset` on. The first result is the offset of the next value,
 /// or -1 at the end. If both numbers are 0, it unpacks all values and returns no offset.
-fn unpack(args: &CallArgs<'_>, limit: i64, offset: i64) -> Result<MultiValue> {
-    let text = args.string(1)?;
-    let bytes = text.as_bytes();
+fn unpack(stack: &mut Stack<'_>, limit: i64, offset: i64) -> Result {
+    let bytes = stack.string(1)?;
     let length = bytes.len();
     let (Ok(limit), Ok(start)) = (usize::try_from(limit), usize::try_from(offset)) else {
         // As in Redis, the error shows the length as the limit, and 32 bits of each number.
         let offset = offset as i32;
         let length = length as i32;
-        return Err(args.fail(&format!(
+        return Err(stack.fail(format!(
             "Invalid request to unpack with offset of {offset} and limit of {length}."
         )));
     };
     let Some(rest) = bytes.get(start..) else {
-        return Err(args.fail(&format!(
+        return Err(stack.fail(format!(
             "Start offset {} greater than input length {}.",
             offset as i32, length as i32
         )));
     };
 
     let is_all = limit == 0 && start == 0;
+    if !is_all {
+        stack.push_nil()?;
+    }
+    let below = stack.top();
+
     let mut reader = MsgpackReader::new(rest);
-    let mut values = MultiValue::new();
-    let mut steps = args.steps();
-    while reader.remaining_bytes() > 0 && (is_all || values.len() < limit) {
-        if values.len() >= RESULTS_MAX {
-            return Err(args.fail(TOO_MANY));
+    while reader.remaining_bytes() > 0 && (is_all || stack.top() - below < limit) {
+        if stack.top() - below >= RESULTS_MAX {
+            return Err(stack.fail(TOO_MANY));
         }
-        values.push_back(
-            value(args.lua(), &mut reader, &mut steps)
-                .map_err(|problem| problem.into_lua_error(args))?,
-        );
+        push_value(stack, &mut reader)?;
     }
 
     if !is_all {
-        let next = if reader.remaining_bytes() == 0 {
-            -1
-        } else {
-            (length - reader.remaining_bytes()) as i64
-        };
-        values.push_front(Value::Integer(next));
+        stack.push_number(match reader.remaining_bytes() {
+            0 => -1.0,
+            remaining => (length - remaining) as f64,
+        })?;
+        stack.replace(below);
     }
-    Ok(values)
+    Ok(())
 }
 
-/// A container that is being read.
-enum OpenContainer {
-    Array {
-        table: Table,
-        next: i64,
-        left: u32,
-    },
-    Map {
-        table: Table,
-        key: Option<Value>,
-        left: u32,
-    },
-}
-
-impl From<MsgpackError> for CallError {
-    fn from(error: MsgpackError) -> Self {
-        Self::Text(error.to_string())
-    }
+/// A container that is being read. The key of a map's next value lies above its table.
+struct OpenContainer {
+    table: usize,
+    /// The elements so far; `None` for a map.
+    length: Option<i32>,
+    /// The elements or pairs that are missing.
+    left: u32,
 }
 
 /// Reads the next value, nested ones included.
-fn value(
-    lua: &Lua,
-    reader: &mut MsgpackReader<'_>,
-    steps: &mut StepCounter<'_>,
-) -> std::result::Result<Value, CallError> {
-    let mut open: Vec<OpenContainer> = Vec::new();
+fn push_value(stack: &mut Stack<'_>, reader: &mut MsgpackReader<'_>) -> Result {
+    let mut open: SmallVec<OpenContainer, 8> = SmallVec::new();
     loop {
-        steps.step()?;
-        let mut value = match reader.next_item()? {
-            MsgpackItem::Nil => Value::Nil,
-            MsgpackItem::Boolean(is_true) => Value::Boolean(is_true),
-            MsgpackItem::Integer(number) => Value::Integer(number),
-            MsgpackItem::Number(number) => Value::Number(number),
-            MsgpackItem::Text(text) => Value::String(lua.create_string(text)?),
-            MsgpackItem::Array(left) => {
-                let table = lua.create_table()?;
-                open.push(OpenContainer::Array {
-                    table: table.clone(),
-                    next: 1,
-                    left,
-                });
-                Value::Table(table)
-            }
-            MsgpackItem::Map(left) => {
-                let table = lua.create_table()?;
-                open.push(OpenContainer::Map {
-                    table: table.clone(),
-                    key: None,
-                    left,
-                });
-                Value::Table(table)
-            }
-        };
+        stack.context().count_steps(1)?;
+        let item = reader.next_item();
+        match item.map_err(|error| stack.fail(error.to_string()))? {
+            MsgpackItem::Nil => stack.push_nil()?,
+            MsgpackItem::Boolean(is_true) => stack.push_boolean(is_true)?,
+            MsgpackItem::Integer(number) => stack.push_number(number as f64)?,
+            MsgpackItem::Number(number) => stack.push_number(number)?,
+            MsgpackItem::Text(text) => stack.push_string(text)?,
+            item @ (MsgpackItem::Array(left) | MsgpackItem::Map(left)) => {
+                if open.len() >= DEPTH_MAX {
+                    return Err(stack.fail(TOO_DEEP));
+                }
 
-        if open.len() > DEPTH_MAX {
-            return Err(CallError::Text(TOO_DEEP.to_owned()));
+                // The table grows as in Redis, because its size decides the order of its keys.
+                let table = stack.push_table(0, 0)?;
+                if left > 0 {
+                    let length = matches!(item, MsgpackItem::Array(_)).then_some(0);
+                    open.push(OpenContainer {
+                        table,
+                        length,
+                        left,
+                    });
+                    continue;
+                }
+            }
         }
 
         // A container is stored in its parent once it is complete, because it may be the key of a
         // map.
-        let mut is_whole = !value.is_table() || open.last().is_some_and(OpenContainer::is_complete);
-        if is_whole && value.is_table() {
-            open.pop();
-        }
-        while is_whole {
+        loop {
             let Some(parent) = open.last_mut() else {
-                return Ok(value);
+                return Ok(());
             };
-            parent.put(value)?;
-            is_whole = parent.is_complete();
-            if !is_whole {
+            match &mut parent.length {
+                Some(length) => {
+                    *length = length.wrapping_add(1);
+                    stack.set_element(parent.table, *length)?;
+                }
+                None if stack.top() == parent.table + 1 => break,
+                None => stack.set(parent.table)?,
+            }
+
+            parent.left -= 1;
+            if parent.left > 0 {
                 break;
             }
-            let Some(whole) = open.pop() else { break };
-            value = whole.into_value();
+            open.pop();
         }
     }
-}
-
-impl OpenContainer {
-    fn is_complete(&self) -> bool {
-        match self {
-            Self::Array { left, .. } => *left == 0,
-            Self::Map { left, key, .. } => *left == 0 && key.is_none(),
-        }
-    }
-
-    fn into_value(self) -> Value {
-        match self {
-            Self::Array { table, .. } | Self::Map { table, .. } => Value::Table(table),
-        }
-    }
-
-    fn put(&mut self, value: Value) -> std::result::Result<(), CallError> {
-        match self {
-            Self::Array { table, next, left } => {
-                table.raw_set(*next, value)?;
-                *next += 1;
-                *left -= 1;
-            }
-            Self::Map { table, key, left } => match key.take() {
-                None => *key = Some(value),
-                Some(Value::Nil) => return Err(bare_error("table index is nil")),
-                Some(Value::Number(number)) if number.is_nan() => {
-                    return Err(bare_error("table index is NaN"));
-                }
-                Some(key) => {
-                    table.raw_set(key, value)?;
-                    *left -= 1;
-                }
-            },
-        }
-        Ok(())
-    }
-}
-
-/// An error without a position, as the interpreter itself raises it.
-fn bare_error(text: &str) -> CallError {
-    CallError::Lua(mlua::Error::RuntimeError(text.to_owned()))
 }

@@ -5,80 +5,79 @@
 //!
 //! Results of `rmp` are dropped, because writing to a vector cannot fail.
 
-use super::super::TOO_LONG;
-use super::super::args::{CallArgs, CallError, StepCounter, for_each_pair};
-use crate::convert::number_format::to_i64;
-use mlua::{Table, Value};
 use rmp::encode;
+
+use super::super::check_output;
+use crate::convert::number_format::to_i64;
+use crate::lua::{Result, Stack, Value};
 
 const NESTING_MAX: usize = 16;
 
-/// Writes one call's result.
-pub(super) struct MsgpackWriter<'a> {
-    pub out: Vec<u8>,
-    max_bytes: usize,
-    steps: StepCounter<'a>,
+/// Appends the value of a slot, which lies `level` tables deep.
+pub(super) fn value(stack: &mut Stack<'_>, slot: usize, level: usize, out: &mut Vec<u8>) -> Result {
+    stack.context().count_steps(1)?;
+    match stack.get(slot) {
+        Value::String(text) => write_text(text, out),
+        Value::Boolean(is_true) => out.push(if is_true { 0xc3 } else { 0xc2 }),
+        Value::Number(number) => write_number(number, out),
+        Value::Table if level < NESTING_MAX => table(stack, slot, level, out)?,
+        _ => out.push(0xc0),
+    }
+    check_output(stack, out.len())
 }
 
-impl<'a> MsgpackWriter<'a> {
-    /// A writer for the call `args`.
-    pub(super) fn new(args: &CallArgs<'a>) -> Self {
-        Self {
-            out: Vec::new(),
-            max_bytes: args.output_max(),
-            steps: args.steps(),
+fn table(stack: &mut Stack<'_>, table: usize, level: usize, out: &mut Vec<u8>) -> Result {
+    if let Some(length) = array_length(stack, table)? {
+        encode::write_array_len(out, length.cast_unsigned()).ok();
+        for at in 1..=length {
+            stack.push_element(table, at)?;
+            value(stack, stack.top(), level + 1, out)?;
+            stack.pop(1);
         }
+        return Ok(());
     }
 
-    /// Appends `value`, which lies `level` tables deep.
-    ///
-    /// # Errors
-    /// The output exceeds its limit, or memory is short.
-    pub(super) fn value(&mut self, value: &Value, level: usize) -> Result<(), CallError> {
-        self.steps.step()?;
-        match value {
-            Value::String(text) => write_text(&text.as_bytes(), &mut self.out),
-            Value::Boolean(is_true) => self.out.push(if *is_true { 0xc3 } else { 0xc2 }),
-            Value::Integer(number) => write_number(*number as f64, &mut self.out),
-            Value::Number(number) => write_number(*number, &mut self.out),
-            Value::Table(table) if level < NESTING_MAX => self.table(table, level)?,
-            _ => self.out.push(0xc0),
-        }
-        if self.out.len() > self.max_bytes {
-            Err(CallError::Text(TOO_LONG.to_owned()))
-        } else {
-            Ok(())
-        }
+    // Most maps have a header of one byte, which saves a walk to count their pairs.
+    let start = out.len();
+    out.push(0);
+    let mut count = 0_u32;
+    let mut walk = stack.start_walk(table)?;
+    while stack.next_pair(&mut walk) {
+        value(stack, walk.key, level + 1, out)?;
+        value(stack, walk.key + 1, level + 1, out)?;
+        count += 1;
     }
 
-    fn table(&mut self, table: &Table, level: usize) -> Result<(), CallError> {
-        let mut count = 0_u32;
-        let mut highest = 0_i32;
-        let mut is_array = true;
-        table.for_each(|key: Value, _: Value| {
-            self.steps.step()?;
-            count = count.saturating_add(1);
-            match key {
-                Value::Integer(index) if (1..=i64::from(i32::MAX)).contains(&index) => {
-                    highest = highest.max(index as i32);
-                }
-                _ => is_array = false,
+    let mut header = [0; 5];
+    let mut rest = &mut header[..];
+    encode::write_map_len(&mut rest, count).ok();
+    let unused = rest.len();
+    out.splice(
+        start..=start,
+        header[..header.len() - unused].iter().copied(),
+    );
+    Ok(())
+}
+
+/// The length of a table whose keys are 1, 2, … without a gap.
+fn array_length(stack: &mut Stack<'_>, table: usize) -> Result<Option<i32>> {
+    let mut count = 0;
+    let mut highest = 0;
+    let mut walk = stack.start_walk(table)?;
+    while stack.next_pair(&mut walk) {
+        stack.context().count_steps(1)?;
+        match stack.get(walk.key) {
+            Value::Number(at) if at >= 1.0 && f64::from(at as i32) == at => {
+                highest = highest.max(at as i32);
+                count += 1;
             }
-            Ok(())
-        })?;
-        if is_array && i64::from(highest) == i64::from(count) {
-            encode::write_array_len(&mut self.out, count).ok();
-            for index in 1..=i64::from(count) {
-                self.value(&table.raw_get(index)?, level + 1)?;
+            _ => {
+                stack.end_walk(walk);
+                return Ok(None);
             }
-            return Ok(());
         }
-        encode::write_map_len(&mut self.out, count).ok();
-        for_each_pair(table, |key, value| {
-            self.value(key, level + 1)?;
-            self.value(value, level + 1)
-        })
     }
+    Ok((count == highest).then_some(count))
 }
 
 /// Appends a string with its header.

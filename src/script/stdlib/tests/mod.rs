@@ -1,4 +1,4 @@
-//! The libraries in an interpreter of their own, compared with Redis.
+//! The libraries, compared with Redis.
 //!
 //! redis-server 7.0.15 produced the expected results: type and text of each result, with `\x..` for
 //! unprintable bytes, or `!` and the error.
@@ -8,7 +8,9 @@ mod cjson;
 mod cmsgpack;
 mod structs;
 
-use mlua::{Error, Lua, Value};
+use crate::engine::Engine;
+use crate::engine::tests::{MockHost, engine, run_on};
+use larder_resp::reply::Proto;
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop, prop_oneof};
 use proptest::{prop_assert_eq, proptest};
 
@@ -26,52 +28,28 @@ local function show(...)
     return table.concat(texts, ';')
 end";
 
-fn interpreter() -> Lua {
-    const MEMORY_MAX_BYTES: usize = 256 << 20;
-    let lua = Lua::new();
-    let globals = lua.globals();
-    globals
-        .raw_set("cjson", super::cjson::open(&lua).unwrap())
-        .unwrap();
-    globals
-        .raw_set("cmsgpack", super::cmsgpack::open(&lua).unwrap())
-        .unwrap();
-    globals
-        .raw_set("struct", super::structs::open(&lua).unwrap())
-        .unwrap();
-    globals
-        .raw_set("bit", super::bit::open(&lua).unwrap())
-        .unwrap();
-    let redis = lua
-        .create_table_from([("call", lua.create_function(|_, ()| Ok(())).unwrap())])
-        .unwrap();
-    globals.raw_set("redis", redis).unwrap();
-    lua.set_memory_limit(MEMORY_MAX_BYTES).unwrap();
-    lua
-}
-
-/// The text of an error, without its position in the call chain.
-fn text_of(error: &Error) -> String {
-    match error {
-        Error::CallbackError { cause, .. } => text_of(cause),
-        Error::RuntimeError(text) => text.clone(),
-        other => other.to_string(),
+/// The string that a script returns, or `!` and the text of its error.
+fn run(engine: &mut Engine, script: &str) -> String {
+    match run_on(engine, &mut MockHost::default(), script, Proto::Resp2) {
+        Ok(reply) => {
+            let (_, text) = reply.split_once('|').expect("a string");
+            text.strip_suffix('|').expect("a string").to_owned()
+        }
+        Err(failure) => {
+            let line = String::from_utf8_lossy(&failure.line);
+            let text = line.strip_suffix(" script: sha, on @user_script:1.");
+            format!("!{}", text.unwrap_or(&line).trim_start_matches("ERR "))
+        }
     }
 }
 
 #[track_caller]
 fn assert_results(rows: &[(&str, &str)]) {
-    let lua = interpreter();
+    let mut engine = engine();
     let mut wrong = Vec::new();
     for (expression, expected) in rows {
         let script = format!("{} return show({expression})", SHOW.replace('\n', " "));
-        super::cjson::default_settings(&lua)
-            .expect("it was opened")
-            .reset();
-        let found = match lua.load(script).set_name("=user_script").eval::<String>() {
-            Ok(text) => text,
-            Err(error) => format!("!{}", text_of(&error)),
-        };
+        let found = run(&mut engine, &script);
         if found != *expected {
             wrong.push(format!(
                 "{expression}\n  found    {found}\n  expected {expected}"
@@ -88,26 +66,17 @@ fn assert_results(rows: &[(&str, &str)]) {
 }
 
 #[test]
-fn settings_last_until_they_are_reset() {
-    let lua = interpreter();
-    let depth = || {
-        lua.load("return cjson.encode_max_depth()")
-            .eval::<i64>()
-            .unwrap()
-    };
-    lua.load("cjson.encode_max_depth(7) cjson.new().encode_max_depth(9)")
-        .exec()
-        .unwrap();
-    assert_eq!(depth(), 7);
-    super::cjson::default_settings(&lua)
-        .expect("it was opened")
-        .reset();
-    assert_eq!(depth(), 1000);
+fn settings_last_until_the_script_ends() {
+    let mut engine = engine();
+    let depth = "return tostring(cjson.encode_max_depth())";
+    let change = format!("cjson.encode_max_depth(7) cjson.new().encode_max_depth(9) {depth}");
+    assert_eq!(run(&mut engine, &change), "7");
+    assert_eq!(run(&mut engine, depth), "1000");
 }
 
 #[test]
 fn depth_is_limited_whatever_a_script_sets() {
-    let lua = interpreter();
+    let mut engine = engine();
     for (script, expected) in [
         (
             "cjson.decode_max_depth(2000000000) return cjson.decode(string.rep('[', 100000))",
@@ -142,28 +111,20 @@ fn depth_is_limited_whatever_a_script_sets() {
             "stack overflow (too many results)",
         ),
     ] {
-        let error = lua
-            .load(script)
-            .set_name("=user_script")
-            .exec()
-            .unwrap_err();
-        assert_eq!(
-            text_of(&error),
-            format!("user_script:1: {expected}"),
-            "{script}"
-        );
+        let expected = format!("!user_script:1: {expected}");
+        assert_eq!(run(&mut engine, script), expected, "{script}");
     }
-    // References are released: the deepest allowed nesting still works.
+    // The deepest allowed nesting works.
     let script = "cjson.decode_max_depth(3000) cjson.encode_max_depth(3000)
         local text = string.rep('{\"a\":', 2999) .. '[]' .. string.rep('}', 2999)
-        return cjson.encode(cjson.decode(text)) == string.gsub(text, '%[%]', '{}')";
-    assert!(lua.load(script).eval::<bool>().unwrap());
+        return tostring(cjson.encode(cjson.decode(text)) == string.gsub(text, '%[%]', '{}'))";
+    assert_eq!(run(&mut engine, script), "true");
 }
 
 #[test]
 fn output_is_limited() {
-    let lua = interpreter();
-    super::limit_output(&lua, 1 << 20);
+    let mut engine = engine();
+    engine.set_limit(1 << 20);
     let script =
         "local part = string.rep('a', 1024) local t = {} for i = 1, 1100 do t[i] = part end ";
     for expression in [
@@ -175,14 +136,9 @@ fn output_is_limited() {
         "struct.pack(string.rep('c0', 1100), unpack(t))",
         "(function() cjson.encode_sparse_array(false, 0) return cjson.encode({[2147483647] = 1}) end)()",
     ] {
-        let error = lua
-            .load(format!("{script} return {expression}"))
-            .set_name("=user_script")
-            .exec()
-            .unwrap_err();
         assert_eq!(
-            text_of(&error),
-            "user_script:1: not enough memory",
+            run(&mut engine, &format!("{script} return {expression}")),
+            "!user_script:1: not enough memory: raise lua-memory-limit",
             "{expression}"
         );
     }
@@ -190,9 +146,14 @@ fn output_is_limited() {
 
 #[test]
 fn long_calls_can_be_interrupted() {
-    let lua = interpreter();
-    super::set_interrupt_check(&lua, |_| Err(Error::runtime("ended")));
-    let many = "local t = {} for i = 1, 5000 do t[i] = {} end ";
+    let mut engine = engine();
+    let mut outcome = |expression| {
+        // The loop ends just behind a checkpoint, so the hook makes none during the rest.
+        let many = "local t = {} for i = 1, 5000 do t[i] = {} end";
+        let script = format!("{many} redis.call('stop soon') local _ = {expression} return 'done'");
+        run(&mut engine, &script)
+    };
+    assert_eq!(outcome("cjson.encode({})"), "done");
     for expression in [
         "cjson.encode(t)",
         "cjson.encode({a = t})",
@@ -203,12 +164,12 @@ fn long_calls_can_be_interrupted() {
         "struct.pack(string.rep('x', 5000))",
         "struct.unpack(string.rep('x', 5000), string.rep('x', 5000))",
         "struct.size(string.rep('x', 5000))",
+        "table.insert(t, 1, 0)",
+        "table.remove(t, 1)",
+        "('x'):rep(9000):gsub('x', {})",
+        "('x'):rep(2000):find('.-y')",
     ] {
-        let error = lua
-            .load(format!("{many} return {expression}"))
-            .exec()
-            .unwrap_err();
-        assert_eq!(text_of(&error), "ended", "{expression}");
+        assert_eq!(outcome(expression), "!killed", "{expression}");
     }
 }
 
@@ -238,57 +199,56 @@ fn trees() -> impl Strategy<Value = Tree> {
     })
 }
 
-fn to_lua(lua: &Lua, tree: &Tree) -> Value {
-    let table = lua.create_table().unwrap();
-    match tree {
-        Tree::Boolean(is_true) => return Value::Boolean(*is_true),
-        Tree::Number(number) => return Value::Integer(i64::from(*number)),
-        Tree::Text(text) => return Value::String(lua.create_string(text).unwrap()),
-        Tree::Array(items) => {
-            for (index, item) in items.iter().enumerate() {
-                table.raw_set(index + 1, to_lua(lua, item)).unwrap();
-            }
-        }
-        Tree::Object(pairs) => {
-            for (key, item) in pairs {
-                table
-                    .raw_set(lua.create_string(key).unwrap(), to_lua(lua, item))
-                    .unwrap();
-            }
-        }
-    }
-    Value::Table(table)
+/// A string in Lua's syntax.
+fn literal(bytes: &[u8]) -> String {
+    let escapes: String = bytes.iter().map(|byte| format!("\\{byte}")).collect();
+    format!("'{escapes}'")
 }
 
-const SAME: &str = "local a, b = ...
+/// The value in Lua's syntax.
+fn to_lua(tree: &Tree) -> String {
+    let fields: Vec<String> = match tree {
+        Tree::Boolean(is_true) => return is_true.to_string(),
+        Tree::Number(number) => return number.to_string(),
+        Tree::Text(text) => return literal(text),
+        Tree::Array(items) => items.iter().map(to_lua).collect(),
+        Tree::Object(pairs) => {
+            let field =
+                |(key, item): &(Vec<u8>, Tree)| format!("[{}] = {}", literal(key), to_lua(item));
+            pairs.iter().map(field).collect()
+        }
+    };
+    format!("{{{}}}", fields.join(", "))
+}
+
+const SAME: &str = "
     local function same(a, b)
         if type(a) ~= 'table' or type(b) ~= 'table' then return a == b end
         for key, value in pairs(a) do if not same(value, b[key]) then return false end end
         for key in pairs(b) do if a[key] == nil then return false end end
         return true
     end
-    return same(a, cjson.decode(cjson.encode(a))) and same(a, cmsgpack.unpack(cmsgpack.pack(a)))";
+    return tostring(same(a, cjson.decode(cjson.encode(a))) and same(a, cmsgpack.unpack(cmsgpack.pack(a))))";
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
     fn values_are_preserved(tree in trees()) {
-        let lua = interpreter();
-        let value = to_lua(&lua, &tree);
-        prop_assert_eq!(lua.load(SAME).call::<bool>(value).map_err(|error| text_of(&error)), Ok(true));
+        let script = format!("local a = {} {SAME}", to_lua(&tree));
+        prop_assert_eq!(run(&mut engine(), &script), "true");
     }
 
     #[test]
     fn any_input_returns(bytes: Vec<u8>, format: Vec<u8>) {
-        let lua = interpreter();
-        let script = "local bytes, format = ...
+        let calls = "
             pcall(cjson.decode, bytes)
             pcall(cmsgpack.unpack, bytes)
             pcall(struct.unpack, format, bytes)
             pcall(struct.size, format)
-            return pcall(struct.pack, format, 1, 2, bytes, 4, bytes)";
-        let arguments = (lua.create_string(bytes).unwrap(), lua.create_string(format).unwrap());
-        prop_assert_eq!(lua.load(script).call::<Value>(arguments).is_ok(), true);
+            pcall(struct.pack, format, 1, 2, bytes, 4, bytes)
+            return 'done'";
+        let script = format!("local bytes, format = {}, {} {calls}", literal(&bytes), literal(&format));
+        prop_assert_eq!(run(&mut engine(), &script), "done");
     }
 }

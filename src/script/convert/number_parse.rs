@@ -1,14 +1,30 @@
-//! Reads numbers as C's `strtod` does, for `cjson.decode`.
+//! Reads numbers as C's `strtod` does.
+
+/// Integers with this many digits are exact doubles.
+const EXACT_DIGITS: usize = 15;
+
+/// C's `isspace`.
+pub(crate) const fn is_space(byte: u8) -> bool {
+    matches!(byte, b' ' | b'\t'..=b'\r')
+}
+
+/// The number that Lua converts a string to. Spaces may surround it, and a NUL ends the string.
+pub(crate) fn parse_whole(text: &[u8]) -> Option<f64> {
+    let text = &text[text.iter().position(|byte| !is_space(*byte))?..];
+    let (value, length) = parse_prefix(text)?;
+    let next = text[length..].iter().find(|byte| !is_space(**byte));
+    matches!(next, None | Some(0)).then_some(value)
+}
 
 /// The number at the start of `text`, and its length in bytes. Accepts decimal and hexadecimal
 /// numbers, infinities and NaN, but no leading space.
-pub(super) fn parse_prefix(text: &[u8]) -> Option<(f64, usize)> {
+pub(crate) fn parse_prefix(text: &[u8]) -> Option<(f64, usize)> {
     let sign = usize::from(matches!(text.first(), Some(b'+' | b'-')));
     let is_negative = text.first() == Some(&b'-');
     let unsigned = text.get(sign..)?;
-    let (value, length) = read_word(unsigned)
-        .or_else(|| read_hexadecimal(unsigned))
-        .or_else(|| read_decimal(unsigned))?;
+    let (value, length) = read_hexadecimal(unsigned)
+        .or_else(|| read_decimal(unsigned))
+        .or_else(|| read_word(unsigned))?;
     Some((if is_negative { -value } else { value }, sign + length))
 }
 
@@ -63,6 +79,11 @@ fn read_decimal(text: &[u8]) -> Option<(f64, usize)> {
         return None;
     }
     end += exponent_length(text, end, *b"eE");
+
+    if end == whole && whole <= EXACT_DIGITS {
+        let add_digit = |sum: i64, digit: &u8| sum * 10 + i64::from(digit - b'0');
+        return Some((text[..end].iter().fold(0, add_digit) as f64, end));
+    }
     let text = std::str::from_utf8(text.get(..end)?).ok()?;
     Some((text.parse().ok()?, end))
 }
@@ -166,7 +187,7 @@ fn scaled(mantissa: f64, exponent: i64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::parse_prefix;
-    use crate::convert::number_format::format_g;
+    use crate::convert::number_format::NumberText;
     use proptest::{prop_assert_eq, proptest};
 
     #[test]
@@ -217,8 +238,7 @@ mod tests {
         #[test]
         fn seventeen_digits_identify_a_double(bits: u64) {
             let value = f64::from_bits(bits);
-            let mut text = Vec::new();
-            format_g(value, 17, &mut text);
+            let text = NumberText::with_digits(value, 17).as_ref().to_vec();
             let (parsed, length) = parse_prefix(&text).unwrap();
             prop_assert_eq!(length, text.len());
             prop_assert_eq!(parsed.is_nan(), value.is_nan());
