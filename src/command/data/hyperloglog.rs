@@ -238,13 +238,7 @@ fn pfmerge(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         hll::to_dense(&mut bytes).map_err(corrupted)?;
     }
 
-    for (index, value) in registers
-        .iter()
-        .enumerate()
-        .filter(|(_, value)| **value > 0)
-    {
-        hll::raise(&mut bytes, index, *value, sparse_max).map_err(corrupted)?;
-    }
+    hll::raise_all(&mut bytes, &registers, sparse_max).map_err(corrupted)?;
     hll::invalidate(&mut bytes);
 
     put(cx, &key, found, &bytes)?;

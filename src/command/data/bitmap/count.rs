@@ -3,6 +3,8 @@
 //! All arguments are checked before the key is looked up, as in Redis since 7.2. The commands do
 //! not allocate.
 
+use multiversion::multiversion;
+
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
@@ -196,13 +198,17 @@ fn count_bits(bytes: &[u8], from: u64, to: u64) -> u64 {
     count_ones(&bytes[first..last]) + u64::from(tail) - head
 }
 
+#[multiversion(targets("x86_64+avx512vpopcntdq", "x86_64+avx2+popcnt", "x86_64+popcnt"))]
 fn count_ones(bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks();
-    let in_words = words
-        .iter()
-        .map(|word| u64::from_ne_bytes(*word).count_ones());
-    let in_rest = rest.iter().map(|byte| byte.count_ones());
-    in_words.chain(in_rest).map(u64::from).sum()
+    let mut count = 0;
+    for word in words {
+        count += u64::from(u64::from_ne_bytes(*word).count_ones());
+    }
+    for byte in rest {
+        count += u64::from(byte.count_ones());
+    }
+    count
 }
 
 /// Finds the first bit with this value in `from..to`, which must end within `bytes`.

@@ -2,6 +2,8 @@
 //!
 //! The sources are combined one after the other, so that only the result is held in memory.
 
+use multiversion::multiversion;
+
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{DENYOOM, WRITE};
@@ -76,27 +78,32 @@ impl BitOperation {
         };
         result.resize(length, 0);
 
-        let pairs = result.iter_mut().zip(source);
-        match self {
-            Self::And => {
-                for (byte, other) in pairs {
-                    *byte &= other;
-                }
+        apply(self, result, source);
+    }
+}
+
+#[multiversion(targets("x86_64+avx2"))]
+fn apply(operation: BitOperation, result: &mut [u8], source: &[u8]) {
+    let pairs = result.iter_mut().zip(source);
+    match operation {
+        BitOperation::And => {
+            for (byte, other) in pairs {
+                *byte &= other;
             }
-            Self::Or => {
-                for (byte, other) in pairs {
-                    *byte |= other;
-                }
+        }
+        BitOperation::Or => {
+            for (byte, other) in pairs {
+                *byte |= other;
             }
-            Self::Xor => {
-                for (byte, other) in pairs {
-                    *byte ^= other;
-                }
+        }
+        BitOperation::Xor => {
+            for (byte, other) in pairs {
+                *byte ^= other;
             }
-            Self::Not => {
-                for (byte, other) in pairs {
-                    *byte = !other;
-                }
+        }
+        BitOperation::Not => {
+            for (byte, other) in pairs {
+                *byte = !other;
             }
         }
     }

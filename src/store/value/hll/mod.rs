@@ -8,6 +8,7 @@
 //! Clients can write arbitrary bytes to a string, so all input is validated while reading and never
 //! causes a panic.
 
+mod dense;
 pub mod sparse;
 
 /// Number of registers. The lowest 14 bits of an element's hash select one.
@@ -56,6 +57,9 @@ pub struct CorruptHll;
 
 /// One byte per register, for merging.
 pub type Registers = [u8; REGISTERS];
+
+/// The number of registers with each value.
+type Histogram = [u32; REGISTER_MAX as usize + 1];
 
 /// Detects the encoding from the header; `None` if the string is not a HyperLogLog.
 pub fn encoding(bytes: &[u8]) -> Option<HllEncoding> {
@@ -175,7 +179,7 @@ pub fn to_dense(bytes: &mut Vec<u8>) -> Result<bool, CorruptHll> {
 /// [`CorruptHll`] if the registers are invalid.
 pub fn merge(into: &mut Registers, bytes: &[u8]) -> Result<(), CorruptHll> {
     if encoding(bytes) == Some(HllEncoding::Dense) {
-        for_each_dense(bytes, |index, value| into[index] = into[index].max(value));
+        dense::merge(into, &bytes[HEADER_BYTES..]);
         return Ok(());
     }
     sparse::walk(bytes, |value, indexes| {
@@ -192,24 +196,43 @@ pub fn merge(into: &mut Registers, bytes: &[u8]) -> Result<(), CorruptHll> {
 /// # Errors
 /// [`CorruptHll`] if the registers are invalid.
 pub fn count(bytes: &[u8]) -> Result<u64, CorruptHll> {
-    let mut histogram = [0u32; REGISTER_MAX as usize + 1];
     if encoding(bytes) == Some(HllEncoding::Dense) {
-        for_each_dense(bytes, |_, value| histogram[usize::from(value)] += 1);
-    } else {
-        sparse::walk(bytes, |value, indexes| {
-            histogram[usize::from(value)] += indexes.len() as u32
-        })?;
+        return Ok(count_registers(&*registers(bytes)?));
     }
+
+    let mut histogram = [0; _];
+    sparse::walk(bytes, |value, indexes| {
+        histogram[usize::from(value)] += indexes.len() as u32
+    })?;
     Ok(estimate(&histogram))
 }
 
 /// Estimates the number of distinct elements from merged registers.
 pub fn count_registers(registers: &Registers) -> u64 {
-    let mut histogram = [0u32; REGISTER_MAX as usize + 1];
-    for &value in registers {
-        histogram[usize::from(value.min(REGISTER_MAX))] += 1;
+    estimate(&dense::histogram(registers))
+}
+
+/// Raises all registers to those of `merged`, as [`raise`] would one by one.
+///
+/// # Errors
+/// [`CorruptHll`] if the registers are invalid.
+pub fn raise_all(
+    bytes: &mut Vec<u8>,
+    merged: &Registers,
+    sparse_max: usize,
+) -> Result<(), CorruptHll> {
+    let mut present = registers(bytes)?;
+    let mut higher = (0..REGISTERS).filter(|index| merged[*index] > present[*index]);
+    while encoding(bytes) == Some(HllEncoding::Sparse)
+        && let Some(index) = higher.next()
+    {
+        raise(bytes, index, merged[index], sparse_max)?;
     }
-    estimate(&histogram)
+
+    if encoding(bytes) == Some(HllEncoding::Dense) {
+        dense::raise_and_pack(&mut present, merged, &mut bytes[HEADER_BYTES..]);
+    }
+    Ok(())
 }
 
 #[inline]
@@ -234,23 +257,6 @@ fn set(registers: &mut [u8], index: usize, value: u8) {
     }
 }
 
-/// Visits all dense registers in order. Four of them take three bytes.
-fn for_each_dense(bytes: &[u8], mut visit: impl FnMut(usize, u8)) {
-    let (groups, _) = bytes
-        .get(HEADER_BYTES..)
-        .unwrap_or_default()
-        .as_chunks::<3>();
-    for (number, group) in groups.iter().enumerate() {
-        let all = u32::from_le_bytes([group[0], group[1], group[2], 0]);
-        for at in 0..4 {
-            visit(
-                number * 4 + at,
-                (all >> (at * REGISTER_BITS)) as u8 & REGISTER_MAX,
-            );
-        }
-    }
-}
-
 /// Decodes all registers.
 ///
 /// # Errors
@@ -264,7 +270,7 @@ pub fn registers(bytes: &[u8]) -> Result<Box<Registers>, CorruptHll> {
 /// Estimates the cardinality from the number of registers with each value. This is the improved raw
 /// estimator of Otmar Ertl ("New cardinality estimation algorithms for HyperLogLog sketches",
 /// 2017), which needs no bias tables.
-fn estimate(histogram: &[u32; REGISTER_MAX as usize + 1]) -> u64 {
+fn estimate(histogram: &Histogram) -> u64 {
     /// 1 / (2 ln 2)
     const ALPHA: f64 = 0.721_347_520_444_481_7;
     const ALL: f64 = REGISTERS as f64;
