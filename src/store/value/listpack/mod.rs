@@ -14,6 +14,7 @@ mod buffer;
 
 pub use buffer::{Appender, PackBuf};
 
+use crate::cpu;
 use crate::value::compressed::CompressedElement;
 use larder_base::num::{IntegerText, parse_f64, parse_i64};
 
@@ -25,6 +26,10 @@ pub(crate) const PACK_BYTES_MAX: usize = 1 << 30;
 const COUNT_UNKNOWN: u16 = u16::MAX;
 /// Byte behind the last element.
 const END: u8 = 0xFF;
+/// Bytes of the integers with the encodings from 0xF1 on.
+const INTEGER_WIDTHS: [usize; 4] = [2, 3, 4, 8];
+/// Most bytes that are prefetched for a search.
+const PREFETCHED_BYTES_MAX: usize = 4096;
 /// Longest backward length of an element.
 const BACK_BYTES_MAX: usize = 5;
 
@@ -129,7 +134,12 @@ impl<'a> Needle<'a> {
     #[inline]
     pub fn matches(&self, element: Element<'_>) -> bool {
         match element {
-            Element::Bytes(bytes) => bytes == self.text,
+            // Many members have the same length and the same beginning, but few the same end. One
+            // branch for both tests is rarely mispredicted.
+            Element::Bytes(bytes) => {
+                (bytes.len() == self.text.len()) & (bytes.last() == self.text.last())
+                    && bytes == self.text
+            }
             Element::Int(value) => self.number == Some(value),
             Element::Compressed(compressed) => compressed.equals(self.text),
         }
@@ -342,25 +352,60 @@ impl<'a> Pack<'a> {
     /// comparison, for example to compare only the fields of a hash.
     #[inline]
     pub fn find(self, wanted: &[u8], skip: usize) -> Option<PackOffset> {
+        self.position(wanted, skip).map(|(_, at)| at)
+    }
+
+    /// As [`Self::find`], and also returns the number of failed comparisons.
+    pub(crate) fn position(self, wanted: &[u8], skip: usize) -> Option<(usize, PackOffset)> {
+        self.prefetch();
         let wanted = Needle::of(wanted);
-        let end = self.end();
+        let elements = self.0.get(..self.end())?;
+
+        let mut number = 0;
         let mut at = HEADER_BYTES;
-        let mut passing = 0;
-        while at < end {
-            let rest = self.0.get(at..end)?;
-            if passing > 0 {
-                passing -= 1;
-                at += element_len(rest)?;
-                continue;
-            }
-            let (element, front) = read(rest)?;
+        loop {
+            let (element, front) = read(elements.get(at..)?)?;
             if wanted.matches(element) {
-                return Some(PackOffset::of(at));
+                return Some((number, PackOffset::of(at)));
             }
-            passing = skip;
+
+            number += 1;
             at += front + back_len(front);
+            for _ in 0..skip {
+                at += element_len(elements.get(at..)?)?;
+            }
         }
-        None
+    }
+
+    /// The number of leading pairs of elements for which `is_before` holds, and the offset of the
+    /// next pair. It must hold for no later pair, and gets to see only a few.
+    pub(crate) fn partition_pairs(
+        self,
+        is_before: impl Fn(Element<'a>, Element<'a>) -> bool,
+    ) -> (usize, Option<PackOffset>) {
+        self.prefetch();
+        let mut count = 0;
+        let mut at = PackOffset::of(HEADER_BYTES);
+        for stride in [16, 4, 1] {
+            loop {
+                let (last, _) = self.skip(at, 2 * (stride - 1));
+                let mut pair = self.iter_from(PackOffset::of(last));
+                match (pair.next(), pair.next()) {
+                    (Some(first), Some(second)) if is_before(first, second) => {
+                        count += stride;
+                        at = PackOffset::of(pair.front);
+                    }
+                    _ => break,
+                }
+            }
+        }
+        (count, (at.offset() < self.end()).then_some(at))
+    }
+
+    /// Each element's length leads to the next one, so a walk would wait for each cache line.
+    #[inline]
+    fn prefetch(self) {
+        cpu::prefetch(&self.0[..self.0.len().min(PREFETCHED_BYTES_MAX)]);
     }
 }
 
@@ -426,10 +471,10 @@ fn read_wide(bytes: &[u8], first: u8) -> Option<(Element<'_>, usize)> {
             let end = 5 + u32::from_le_bytes(bytes.get(1..5)?.try_into().ok()?) as usize;
             Some((Element::Bytes(bytes.get(5..end)?), end))
         }
-        0xF1 => integer(2),
-        0xF2 => integer(3),
-        0xF3 => integer(4),
-        0xF4 => integer(8),
+        0xF1 => integer(INTEGER_WIDTHS[0]),
+        0xF2 => integer(INTEGER_WIDTHS[1]),
+        0xF3 => integer(INTEGER_WIDTHS[2]),
+        0xF4 => integer(INTEGER_WIDTHS[3]),
         _ => None,
     }
 }
@@ -455,8 +500,10 @@ fn element_len(bytes: &[u8]) -> Option<usize> {
         2
     } else if first < 0xF0 {
         2 + usize::from(u16::from_be_bytes([first & 0x0F, *bytes.get(1)?]))
-    } else {
+    } else if first == 0xF0 {
         read_wide(bytes, first)?.1
+    } else {
+        1 + *INTEGER_WIDTHS.get(usize::from(first - 0xF1))?
     };
     Some(front + back_len(front))
 }

@@ -41,20 +41,14 @@ pub(super) fn insert_packed(pack: &mut PackBuf, member: &[u8], score: f64) {
 
 /// Position of the first member greater than this one; `None` if there is none.
 pub(super) fn insertion_point(pack: Pack<'_>, member: &[u8], score: f64) -> Option<PackOffset> {
-    let order_at = |at, score_at| order(score_of(pack.get(score_at)), pack.get(at), score, member);
+    let is_before = |other, text| order(score_of(text), other, score, member).is_le();
+
     // Members are often added in ascending order.
     let last_score = pack.last()?;
-    if order_at(pack.prev(last_score)?, last_score).is_lt() {
+    if is_before(pack.get(pack.prev(last_score)?), pack.get(last_score)) {
         return None;
     }
-    let mut at = pack.first()?;
-    loop {
-        let score_at = pack.next(at)?;
-        if order_at(at, score_at).is_gt() {
-            return Some(at);
-        }
-        at = pack.next(score_at)?;
-    }
+    pack.partition_pairs(is_before).1
 }
 
 /// Validates a listpack as a sorted set: distinct members with valid scores, in order.

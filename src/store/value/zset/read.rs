@@ -55,11 +55,9 @@ impl<'a> SortedSetRef<'a> {
     /// The rank and the score of a member.
     pub fn rank(self, member: &[u8]) -> Option<(usize, f64)> {
         match self {
-            Self::Packed(_) => {
-                let mut members = self.iter().enumerate();
-                members
-                    .find(|(_, (other, _))| other.eq_bytes(member))
-                    .map(|(rank, (_, score))| (rank, score))
+            Self::Packed(pack) => {
+                let (rank, at) = pack.position(member, 1)?;
+                Some((rank, score_of(pack.get(pack.next(at)?))))
             }
             Self::Large(large) => {
                 let place = large.find(element_hash(member), member)?;
@@ -70,26 +68,40 @@ impl<'a> SortedSetRef<'a> {
 
     /// Ranks of the members whose scores are in `range`.
     pub fn ranks_by_score(self, range: &ScoreRange) -> Range<usize> {
-        let (start, end) = match self {
-            Self::Packed(_) => self.count_packed(
-                |_, score| range.starts_above(score),
-                |_, score| range.reaches_to(score),
-            ),
-            Self::Large(large) => {
-                let start = large.count_scores(|score| range.starts_above(score));
-                (start, large.count_scores(|score| range.reaches_to(score)))
-            }
-        };
+        let start = self.count_scores(|score| range.starts_above(score));
+        let end = self.count_scores(|score| range.reaches_to(score));
         start..end.max(start)
+    }
+
+    /// Number of members whose scores are low enough for `is_before`.
+    fn count_scores(self, is_before: impl Fn(f64) -> bool) -> usize {
+        match self {
+            // Many ranges are open at one end.
+            _ if !is_before(f64::NEG_INFINITY) => 0,
+            _ if is_before(f64::INFINITY) => self.len(),
+            Self::Packed(pack) => {
+                pack.partition_pairs(|_, score| is_before(score_of(score)))
+                    .0
+            }
+            Self::Large(large) => large.count_scores(is_before),
+        }
     }
 
     /// Ranks of the members in `range`. Unspecified unless all scores are equal, as in Redis.
     pub fn ranks_by_lex(self, range: &LexRange<'_>) -> Range<usize> {
         let (start, end) = match self {
-            Self::Packed(_) => self.count_packed(
-                |member, _| member.with_bytes(|bytes| range.starts_above(bytes)),
-                |member, _| member.with_bytes(|bytes| range.reaches_to(bytes)),
-            ),
+            Self::Packed(pack) => {
+                let members = || pack.iter().step_by(2);
+                let is_below =
+                    |member: &Element<'_>| member.with_bytes(|text| range.starts_above(text));
+                let is_inside =
+                    |member: &Element<'_>| member.with_bytes(|text| range.reaches_to(text));
+                let start = members().take_while(is_below).count();
+                (
+                    start,
+                    start + members().skip(start).take_while(is_inside).count(),
+                )
+            }
             Self::Large(large) => {
                 let start = large.count_members(|member| range.starts_above(member));
                 (
@@ -104,35 +116,14 @@ impl<'a> SortedSetRef<'a> {
     /// Number of members up to this score and member, which need not exist.
     pub(crate) fn count_until(self, score: f64, member: &[u8]) -> usize {
         match self {
-            Self::Packed(_) => {
-                let is_before = |(other, text): &(Element<'_>, f64)| {
-                    order(*text, *other, score, member).is_le()
-                };
-                self.iter().take_while(is_before).count()
+            Self::Packed(pack) => {
+                pack.partition_pairs(|other, text| {
+                    order(score_of(text), other, score, member).is_le()
+                })
+                .0
             }
             Self::Large(large) => large.count_until(score, member),
         }
-    }
-
-    /// Number of members below a range, and number of those not above it.
-    fn count_packed(
-        self,
-        is_below: impl Fn(Element<'_>, f64) -> bool,
-        is_not_above: impl Fn(Element<'_>, f64) -> bool,
-    ) -> (usize, usize) {
-        let mut start = 0;
-        let mut inside = false;
-        for (rank, (member, score)) in self.iter().enumerate() {
-            if !inside && is_below(member, score) {
-                start += 1;
-                continue;
-            }
-            inside = true;
-            if !is_not_above(member, score) {
-                return (start, rank);
-            }
-        }
-        (start, self.len())
     }
 
     /// Iterates over up to `count` members from `rank` on, descending if `is_reverse`.
