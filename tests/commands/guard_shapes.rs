@@ -280,7 +280,17 @@ fn a_flood_of_new_shapes_leaves_the_knowledge_and_bounded_memory() {
                     .is_error()
             );
         }
-        info(&mut readers.first, "allocator_allocated")
+        // INFO may repeat an earlier sample.
+        let stats = readers.first.line("MEMORY STATS");
+        let allocated = stats
+            .pairs()
+            .into_iter()
+            .find(|(name, _)| name.text() == "allocator.allocated");
+        allocated
+            .expect("the allocator's bytes")
+            .1
+            .integer()
+            .cast_unsigned()
     };
     let before = flood();
     let added = flood().saturating_sub(before);

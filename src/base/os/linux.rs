@@ -10,12 +10,10 @@ use rustix::fs::{Advice, fadvise};
 use rustix::time::ClockId;
 use socket2::Socket;
 
-use crate::os::{CpuSeconds, OperatingSystem, count_fds};
+use crate::os::{OperatingSystem, count_fds};
 
 /// Values above this mean "no limit": cgroup v1 expresses that as a huge page-rounded number.
 const UNLIMITED_BYTES: u64 = 1 << 60;
-/// Unit of CPU time in `/proc`; 100 on every Linux that Rust supports.
-const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The system for production.
 #[derive(Clone, Copy, Debug)]
@@ -53,13 +51,6 @@ impl OperatingSystem for Linux {
     fn anonymous_bytes(&self) -> u64 {
         // Sandboxes such as gVisor may lack this line.
         status_bytes("RssAnon:").unwrap_or_else(|| self.resident_bytes())
-    }
-
-    fn cpu_seconds(&self) -> CpuSeconds {
-        read_to_string("/proc/self/stat")
-            .ok()
-            .and_then(|text| cpu_of(&text))
-            .unwrap_or_default()
     }
 
     fn open_fds(&self) -> u64 {
@@ -123,26 +114,11 @@ fn field_bytes(text: &str, field: &str) -> Option<u64> {
     kib.checked_mul(1024)
 }
 
-fn cpu_of(stat: &str) -> Option<CpuSeconds> {
-    // The program's name is in parentheses and may contain anything; numeric fields follow it.
-    let fields = stat.rsplit_once(')')?.1;
-    let mut times = fields
-        .split_whitespace()
-        .skip(11)
-        .map(|field| field.parse::<f64>().ok());
-    let user = times.next()??;
-    let system = times.next()??;
-    Some(CpuSeconds {
-        user: user / TICKS_PER_SECOND,
-        system: system / TICKS_PER_SECOND,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
 
-    use super::{CpuSeconds, cgroup_limit_bytes, cpu_of, field_bytes};
+    use super::{cgroup_limit_bytes, field_bytes};
 
     fn limit(membership: &str, files: &[(&str, &str)]) -> Option<u64> {
         let folder = tempfile::tempdir().expect("a temporary folder");
@@ -193,14 +169,5 @@ mod tests {
         );
         assert_eq!(field_bytes("MemTotal: many\n", "MemTotal:"), None);
         assert_eq!(field_bytes("nothing", "VmRSS:"), None);
-        let stat = "7 (a) b)) S 1 7 7 0 -1 4194304 100 0 0 0 250 50 0 0 20 0 1 0 100 1000 200";
-        assert_eq!(
-            cpu_of(stat),
-            Some(CpuSeconds {
-                user: 2.5,
-                system: 0.5
-            })
-        );
-        assert_eq!(cpu_of("7 (a"), None);
     }
 }

@@ -23,6 +23,8 @@ use std::fs::{File, read_dir};
 use std::io;
 use std::time::Duration;
 
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::{TimeVal, TimeValLike};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::ClockId;
 use socket2::Socket;
@@ -64,7 +66,16 @@ pub trait OperatingSystem {
     }
 
     /// CPU time of all threads since the start.
-    fn cpu_seconds(&self) -> CpuSeconds;
+    fn cpu_seconds(&self) -> CpuSeconds {
+        let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) else {
+            return CpuSeconds::default();
+        };
+        let seconds = |time: TimeVal| time.num_microseconds() as f64 / 1e6;
+        CpuSeconds {
+            user: seconds(usage.user_time()),
+            system: seconds(usage.system_time()),
+        }
+    }
 
     /// Open file descriptors of this process.
     fn open_fds(&self) -> u64;
@@ -110,6 +121,7 @@ mod tests {
 
     use super::portable::Portable;
     use super::{OS, OperatingSystem};
+    use crate::clock::thread_cpu_ns;
 
     #[test]
     fn each_system_measures_this_process() {
@@ -128,16 +140,15 @@ mod tests {
     fn the_portable_system_agrees_with_the_native_one() {
         assert_eq!(Portable.physical_bytes(), OS.physical_bytes());
         assert_eq!(Portable.machine_name(), OS.machine_name());
-        while OS.cpu_seconds().user < 0.05 {
+    }
+
+    #[test]
+    fn the_cpu_time_of_the_process_includes_that_of_a_thread() {
+        while thread_cpu_ns() < 50_000_000 {
             black_box((0..1_000_000_u64).map(black_box).sum::<u64>());
         }
-        let before = OS.cpu_seconds().user;
-        let portable = Portable.cpu_seconds().user;
-        // Linux rounds down to hundredths.
-        assert!(
-            (before - 0.02..OS.cpu_seconds().user + 0.02).contains(&portable),
-            "{before} {portable}"
-        );
+        let cpu = OS.cpu_seconds();
+        assert!(cpu.user > 0.0 && cpu.user + cpu.system >= 0.04, "{cpu:?}");
     }
 
     #[test]

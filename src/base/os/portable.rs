@@ -5,14 +5,12 @@ use std::io;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use nix::sys::resource::{UsageWho, getrusage};
-use nix::sys::time::{TimeVal, TimeValLike};
 use rustix::time::ClockId;
 use socket2::Socket;
 use sysinfo::{MemoryRefreshKind, Pid, Process, ProcessRefreshKind, ProcessesToUpdate, System};
 
 use crate::lock::Mutex;
-use crate::os::{CpuSeconds, OperatingSystem, count_fds};
+use crate::os::{OperatingSystem, count_fds};
 
 /// sysinfo's view of the machine. Each new one would take a reference to a port of the kernel, and
 /// never release it. `None` on a system that sysinfo does not support.
@@ -60,17 +58,6 @@ impl OperatingSystem for Portable {
         };
         system.refresh_processes_specifics(ProcessesToUpdate::Some(&[own]), false, only_memory);
         system.process(own).map_or(0, Process::memory)
-    }
-
-    fn cpu_seconds(&self) -> CpuSeconds {
-        let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) else {
-            return CpuSeconds::default();
-        };
-        let seconds = |time: TimeVal| time.num_microseconds() as f64 / 1e6;
-        CpuSeconds {
-            user: seconds(usage.user_time()),
-            system: seconds(usage.system_time()),
-        }
     }
 
     fn open_fds(&self) -> u64 {

@@ -16,7 +16,6 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
 use crate::core::spec::key_spec::{KeySpec, RO};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
-use larder_base::os::{OS, OperatingSystem};
 use larder_hub::clients::Client;
 use larder_hub::memory::allocator::{self, AllocatorBytes};
 use larder_resp::args::Args;
@@ -117,6 +116,7 @@ struct MemoryTotals {
     used: u64,
     peak: u64,
     resident: u64,
+    program: u64,
     allocator: AllocatorBytes,
     buffers: u64,
     reusable: u64,
@@ -128,11 +128,13 @@ impl MemoryTotals {
         let hub = cx.hub;
         let clients = hub.clients.list();
         let shown = shown_bytes(hub, cx.session);
+        let sample = hub.process.resident.sample();
         Self {
             used: shown(hub.keyspace.counted_bytes()),
             peak: shown(hub.keyspace.peak_bytes()),
-            resident: OS.resident_bytes(),
-            allocator: allocator::bytes().map(shown),
+            resident: sample.resident_bytes,
+            program: sample.program_bytes,
+            allocator: sample.allocator.map(shown),
             buffers: clients.iter().map(|client| buffer_bytes(client)).sum(),
             reusable: shown(hub.keyspace.reusable_bytes()),
             census: Census::take(&mut cx.data),
@@ -165,7 +167,7 @@ fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let used = sums.used;
     let resident = sums.resident;
     let jemalloc = sums.allocator;
-    let accounted = cx.hub.process.resident.accounted_bytes(used);
+    let accounted = sums.program + used;
     let overhead = sums.census.sum(|counts| counts.overhead_bytes);
     let keys = sums.census.sum(|counts| counts.keys);
     let dataset = used.saturating_sub(overhead);

@@ -17,12 +17,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::memory::allocator::{self, UncachedThread};
+use larder_base::clock::MonoTime;
 use larder_base::lock::Mutex;
 use larder_base::os::{OS, OperatingSystem};
 use larder_cache_policy::memory_budget::{Budget, WASTE_MIN_BYTES, WASTE_SHARE};
 use larder_store::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use larder_store::memory::relocation::{RelocationPass, STEP_BYTES};
 
+/// Redis samples its memory for INFO as often.
+const SAMPLE_AGE_MAX: Duration = Duration::from_millis(100);
 /// The steps of a pass that one tick runs.
 const STEPS_PER_TICK: usize = 128;
 
@@ -37,6 +40,17 @@ pub struct ResidentMemory {
     is_release_immediate: Mutex<bool>,
     /// Its holder waits only briefly for a shard, so the holder of a shard may wait for it.
     defrag: Mutex<Defragmentation>,
+    last_sample: Mutex<Option<(MonoTime, MemorySample)>>,
+}
+
+/// What the system and the allocator report about the process.
+#[derive(Clone, Copy, Debug)]
+pub struct MemorySample {
+    pub resident_bytes: u64,
+    /// The program's own part of that. As in Redis, resident memory beyond it and the data is
+    /// fragmentation. Otherwise an almost empty server would seem fragmented.
+    pub program_bytes: u64,
+    pub allocator: allocator::AllocatorBytes,
 }
 
 /// The countdown of one thread: the bytes that it may still write before it checks resident memory.
@@ -53,15 +67,27 @@ impl ResidentMemory {
             has_ticked: AtomicBool::new(false),
             is_release_immediate: Mutex::new(false),
             defrag: Mutex::default(),
+            last_sample: Mutex::new(None),
         }
     }
 
-    /// Memory of the data and, as in Redis, of the program. Resident memory beyond it is
-    /// fragmentation. Without the program's share, an almost empty server would seem fragmented.
-    pub fn accounted_bytes(&self, used_bytes: u64) -> u64 {
+    /// Asks the system and the allocator, which takes about a tenth of a millisecond.
+    pub fn sample(&self) -> MemorySample {
         // The system loads the program's code as it is used, so the baseline cannot include it.
-        let code_bytes = OS.resident_bytes().saturating_sub(OS.anonymous_bytes());
-        self.baseline_bytes + code_bytes + used_bytes
+        let resident_bytes = OS.resident_bytes();
+        let code_bytes = resident_bytes.saturating_sub(OS.anonymous_bytes());
+        MemorySample {
+            resident_bytes,
+            program_bytes: self.baseline_bytes + code_bytes,
+            allocator: allocator::bytes(),
+        }
+    }
+
+    /// A sample that may be [`SAMPLE_AGE_MAX`] old.
+    pub fn recent_sample(&self, now: MonoTime) -> MemorySample {
+        let mut last = self.last_sample.lock();
+        last.take_if(|(taken, _)| now.since(*taken) >= SAMPLE_AGE_MAX);
+        last.get_or_insert_with(|| (now, self.sample())).1
     }
 
     /// Purges and defragments if that is needed. Call it from one thread, about ten times per

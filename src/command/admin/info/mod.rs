@@ -138,8 +138,10 @@ impl InfoText {
     /// field.
     fn field(&mut self, name: &str, value: impl std::fmt::Display) {
         let start = self.text.len();
+        self.text.push_str(name);
+        self.text.push(':');
         // Writing to a string cannot fail.
-        let _ = std::fmt::Write::write_fmt(&mut self.text, format_args!("{name}:{value}"));
+        let _ = std::fmt::Write::write_fmt(&mut self.text, format_args!("{value}"));
         if memchr::memchr2(b'\r', b'\n', &self.text.as_bytes()[start..]).is_some() {
             let line = self.text.split_off(start).replace(['\r', '\n'], " ");
             self.text.push_str(&line);

@@ -196,7 +196,9 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let [used, peak, overhead, system, limit] = add(own, context.others.memory);
     let [used, peak, own_used] = [used, peak, keyspace.counted_bytes()].map(shown);
     let limit = if limit == NO_LIMIT { 0 } else { limit };
-    let resident = OS.resident_bytes();
+    let now = context.cx.worker.clock.mono_time();
+    let sample = hub.process.resident.recent_sample(now);
+    let resident = sample.resident_bytes;
     let entries = census.sum(|counts| counts.keys);
 
     let own_buffers: u64 = hub
@@ -233,7 +235,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         rule_effects::shown_policy(hub, context.cx.session).name(),
     );
 
-    let accounted = hub.process.resident.accounted_bytes(own_used);
+    let accounted = sample.program_bytes + own_used;
     text.field("mem_fragmentation_ratio", ratio(resident, accounted));
     text.field(
         "mem_fragmentation_bytes",
@@ -258,7 +260,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("active_defrag_running", 0);
     text.field("lazyfree_pending_objects", keyspace.dropper.pending());
     text.field("lazyfreed_objects", 0);
-    allocator_fields(text, allocator::bytes().map(shown), resident);
+    allocator_fields(text, sample.allocator.map(shown), resident);
 }
 
 pub(super) fn compression(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
