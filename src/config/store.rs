@@ -230,12 +230,17 @@ impl ConfigStore {
     /// Matching ignores case. A name without wildcards is returned as the client wrote it.
     pub fn get(&self, patterns: &[&[u8]]) -> Vec<(String, String)> {
         let config = self.load();
+        // Clients mostly ask for a name, which is far quicker to compare than a pattern.
+        let has_wildcard = |pattern: &&[u8]| pattern.iter().any(|byte| b"*?[\\".contains(byte));
+        let are_names = !patterns.iter().any(has_wildcard);
+
         let mut found = Vec::new();
         for param in PARAMS {
             for name in param.names() {
-                let matching = patterns
-                    .iter()
-                    .find(|pattern| glob::matches(pattern, name.as_bytes(), true));
+                let matching = patterns.iter().find(|pattern| match are_names {
+                    true => pattern.eq_ignore_ascii_case(name.as_bytes()),
+                    false => glob::matches(pattern, name.as_bytes(), true),
+                });
                 let Some(pattern) = matching else { continue };
                 let shown = match std::str::from_utf8(pattern) {
                     Ok(typed) if typed.eq_ignore_ascii_case(name) => typed,

@@ -31,7 +31,7 @@ use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 use larder_store::index::scan::BucketCursor;
 
-/// A slice ends with the bucket in which it reaches this many entries.
+/// A slice ends with the buckets in which it reaches this many entries.
 const SLICE_ENTRIES: usize = 4096;
 /// The same for the bytes of its matching names.
 const SLICE_BYTES: usize = 128 << 10;
@@ -175,20 +175,17 @@ fn list_slice(
     let mut entries = 0;
     while !listing.shards.is_empty() && entries < SLICE_ENTRIES && out.pending_bytes() < end_bytes {
         let from = listing.next;
-        let count_before = listing.count;
         let step = data.with_shard(listing.shards.start, |shard| {
             let db = shard.existing_db_mut(number)?;
-            db.scanner().scan_bucket(from, now_ms, |key, lowest_hash| {
-                let is_match = pattern == b"*" || glob::matches(pattern, key, false);
-                if is_match && shard_map.hash(key) >= lowest_hash {
-                    // All keys of a bucket have the same slot.
-                    if listing.count == count_before {
+            let is_match = |key: &[u8]| pattern == b"*" || glob::matches(pattern, key, false);
+            db.scanner()
+                .scan_buckets(from, now_ms, is_match, |key, lowest_hash| {
+                    if lowest_hash == 0 || shard_map.hash(key) >= lowest_hash {
                         listing.listed_slots.insert(shard_map.slot_of(key));
+                        out.bulk(key);
+                        listing.count += 1;
                     }
-                    out.bulk(key);
-                    listing.count += 1;
-                }
-            })
+                })
         });
 
         if let Some((next, seen)) = step {

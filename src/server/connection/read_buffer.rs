@@ -86,6 +86,9 @@ impl Connection {
         let used = self.execute(&input[..length], None, worker, scanned, output, budget);
         if used < length {
             self.buffer_input(&input[used..length]);
+            if used > 0 {
+                self.widen_for_pipeline();
+            }
         }
         self.finish_batch(cx, scratch);
         NextStep::Continue
@@ -143,6 +146,21 @@ impl Connection {
             .input
             .reserve_exact(rest.len() + if room <= READ_BYTES { room } else { 0 });
         self.movable.input.extend_from_slice(rest);
+    }
+
+    /// Lets the buffer take a whole read, if a pipeline of long values has ended in the middle of
+    /// one. A buffer that just fits the value would end in the next one, and so each value would
+    /// take a read and a write of its own. That costs more than to copy it.
+    fn widen_for_pipeline(&mut self) {
+        let MovableState {
+            input,
+            missing_bytes,
+            ..
+        } = &mut self.movable;
+        let request_bytes = input.len() + *missing_bytes;
+        if *missing_bytes > 0 && (READ_MIN_BYTES..READ_BYTES / 2).contains(&request_bytes) {
+            input.reserve_exact(READ_BYTES - input.len());
+        }
     }
 
     /// Reads into the connection's own buffer, unless it holds `most` bytes or more.

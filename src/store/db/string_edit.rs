@@ -14,7 +14,6 @@ use crate::entry::{self, EntryKind};
 use crate::key::Key;
 use crate::key_observers::change::Edit;
 use crate::memory::arena::{ArenaFull, CELL_BYTES_MAX};
-use crate::memory::object::Object;
 use crate::value::Value;
 
 /// The buffer of a string that is being edited.
@@ -214,35 +213,24 @@ impl Db {
         let number = entry::object_number(self.table.arena.cell(self.handle(found)));
         let before = self.table.footprint(self.handle(found));
 
-        // `try_into_mut` needs the string by value, so the object leaves the table. It gets its
-        // number back, because the table reuses the one that was freed last.
-        let object = self
-            .table
-            .objects
-            .remove(number)
-            .expect("the object of an entry exists");
-        let Value::Str(bytes) = object.value else {
-            self.table.objects.insert(object);
-            return Err(ArenaFull);
-        };
+        let edited = self.table.objects.edit(number, |object| {
+            let Value::Str(bytes) = &mut object.value else {
+                return None;
+            };
 
-        let buffer = bytes
-            .try_into_mut()
-            .unwrap_or_else(|shared| BytesMut::from(&shared[..]));
-        let mut string = LongString::new(buffer);
-        edit(&mut string);
-        let length = string.bytes.len();
-        let spare_bytes = string.bytes.capacity() - length;
-        let value = Value::Str(string.bytes.freeze());
-        let new_number = self.table.objects.insert(Object {
-            key: object.key,
-            value,
-            spare_bytes,
+            let buffer = std::mem::take(bytes)
+                .try_into_mut()
+                .unwrap_or_else(|shared| BytesMut::from(&shared[..]));
+            let mut string = LongString::new(buffer);
+            edit(&mut string);
+
+            object.spare_bytes = string.bytes.capacity() - string.bytes.len();
+            *bytes = string.bytes.freeze();
+            Some((bytes.len(), string.changed.unwrap_or_default()))
         });
-        debug_assert_eq!(number, new_number);
+        let (length, changed) = edited.and_then(|(edited, ..)| edited).ok_or(ArenaFull)?;
 
         let cell = self.table.arena.cell_mut(self.handle(found));
-        entry::payload_mut(cell).copy_from_slice(&new_number.to_le_bytes());
         entry::set_raw(cell);
         entry::clear_cost(cell);
         self.table.clock.follow(now_ms);
@@ -252,7 +240,6 @@ impl Db {
         self.eviction
             .resized(&self.table.arena, self.handle(found), before, after);
         self.follow_value(key, found.handle);
-        let changed = string.changed.unwrap_or_default();
         self.notify_edit(key, found, Edit::Range(changed.start, changed.len()));
         Ok(length)
     }

@@ -129,6 +129,11 @@ fn scan_bucket(
     count: usize,
     found: &mut Vec<Handle>,
 ) -> Option<u16> {
+    if from == 0 && bucket.len() <= count {
+        found.extend(bucket.entries(arena).map(|(_, handle)| handle));
+        return None;
+    }
+
     let dropped = TAG_BITS - kept_tag_bits(depth);
     let group = |tag: u16| u32::from(tag) >> dropped;
     let mut rest: Vec<(u16, Handle)> = bucket

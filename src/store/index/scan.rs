@@ -15,6 +15,8 @@ use larder_base::rng::Rng;
 
 /// Random entries examined to find one that has not expired.
 const RANDOM_TRIES: usize = 100;
+/// A walk over whole buckets takes further slots until it has this many entries.
+const BATCH_ENTRIES: usize = 32;
 
 /// The position at which a scan continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -50,34 +52,47 @@ pub struct KeyScanner<'a> {
 }
 
 impl KeyScanner<'_> {
-    /// Visits the keys of the next bucket, without expired ones. Returns the next position and the
-    /// number of examined entries, or `None` if no bucket is left.
+    /// Visits the keys of the next buckets, without expired ones and those that are not wanted.
+    /// Returns the next position and the number of examined entries, or `None` if no bucket is
+    /// left.
     ///
     /// `visit` also gets the lowest hash that the walk has not passed in the slot. After a merge,
     /// the bucket has keys below it. A caller that skips these sees no key twice.
-    pub fn scan_bucket(
+    pub fn scan_buckets(
         &mut self,
         from: BucketCursor,
         now_ms: u64,
+        is_wanted: impl Fn(&[u8]) -> bool,
         mut visit: impl FnMut(&[u8], u64),
     ) -> Option<(BucketCursor, usize)> {
         let index = &self.table.index;
-        let slot = self.observers.next_visible_slot(index, from.slot)?;
+        let mut slot = self.observers.next_visible_slot(index, from.slot)?;
         let lowest_hash = if slot == from.slot { from.hash } else { 0 };
+
         let handles = &mut *self.handles;
         handles.clear();
-        let next = match index.scan_whole_bucket(slot, lowest_hash, handles) {
-            Some(hash) => BucketCursor { slot, hash },
-            None => BucketCursor {
-                slot: slot.next(),
-                hash: 0,
-            },
+        let next = loop {
+            if let Some(hash) = index.scan_whole_bucket(slot, lowest_hash, handles) {
+                break BucketCursor { slot, hash };
+            }
+
+            // The slots of a small database have a few entries each, which load faster together.
+            slot = slot.next();
+            if lowest_hash == 0
+                && handles.len() < BATCH_ENTRIES
+                && let Some(following) = self.observers.next_visible_slot(index, slot)
+            {
+                slot = following;
+            } else {
+                break BucketCursor { slot, hash: 0 };
+            }
         };
 
         self.table.prefetch_keys(handles);
         for &handle in handles.iter() {
-            if self.table.is_fresh(handle, now_ms) {
-                visit(self.table.key(handle), lowest_hash);
+            let key = self.table.key(handle);
+            if is_wanted(key) && self.table.is_fresh(handle, now_ms) {
+                visit(key, lowest_hash);
             }
         }
         Some((next, handles.len()))

@@ -76,13 +76,51 @@ fn point_of(score: f64) -> GeoPoint {
 fn write_point(reply: &mut Reply, point: GeoPoint) {
     reply.array(2);
     for degrees in [point.longitude, point.latitude] {
-        let text = format!("{degrees:.17}");
-        let text = text.trim_end_matches('0').trim_end_matches('.');
-        reply.double_text(if text == "-0" { b"0" } else { text.as_bytes() });
+        reply.double_text(degrees_text(degrees).as_bytes());
     }
 }
 
 /// Writes a length with four decimals, as a bulk string in both protocols.
 fn write_length(reply: &mut Reply, length: f64) {
     reply.bulk_display(format_args!("{length:.4}"));
+}
+
+/// The text of `{degrees:.17}` without final zeros. For so many digits that format needs big
+/// numbers, but degrees fit into 128 bits.
+fn degrees_text(degrees: f64) -> String {
+    const SCALE: u128 = 10_u128.pow(17);
+    /// Binary places that hold the center of any cell exactly.
+    const PLACES: u32 = 70;
+
+    let fraction = (degrees.abs().fract() * (1_u128 << PLACES) as f64) as u128 * SCALE;
+    let (decimals, rest) = (fraction >> PLACES, fraction % (1 << PLACES));
+    // A half rounds to the even digit. No double below 1 is near enough to it to round up to 1.
+    let decimals = decimals as u64 + u64::from(rest + decimals % 2 > 1 << (PLACES - 1));
+
+    let sign = if degrees < 0.0 { "-" } else { "" };
+    let mut text = format!("{sign}{}.{decimals:017}", degrees.abs() as u64);
+    text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::degrees_text;
+    use larder_base::rng::Rng;
+
+    #[test]
+    fn degrees_have_the_digits_of_the_exact_format() {
+        let mut rng = Rng::seeded(1);
+        for _ in 0..10_000 {
+            // Few bits make ties and short texts.
+            let share = (rng.next_u64() >> (38 + rng.below(26))) as f64 / f64::from(1 << 26);
+            for degrees in [share, 360.0 * share - 180.0, 170.102 * share - 85.051] {
+                let exact = format!("{degrees:.17}");
+                assert_eq!(
+                    degrees_text(degrees),
+                    exact.trim_end_matches('0').trim_end_matches('.')
+                );
+            }
+        }
+    }
 }
