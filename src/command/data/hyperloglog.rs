@@ -20,7 +20,7 @@ use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 use larder_store::db::{ExpiryUpdate, Found, NewString};
 use larder_store::key::Key;
-use larder_store::value::hll::{self, CorruptHll, HllEncoding, REGISTERS, sparse};
+use larder_store::value::hll::{self, CorruptHll, HllEncoding, REGISTERS, Registers, sparse};
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
@@ -212,8 +212,8 @@ fn count_one(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> Result<u64, Error>
 }
 
 /// Merges the HyperLogLogs of the keys. Returns the registers, and whether any of them is dense.
-fn merge_all(cx: &mut Cx<'_>, keys: Args<'_>) -> Result<(Box<[u8; REGISTERS]>, bool), Error> {
-    let mut registers = Box::new([0; REGISTERS]);
+fn merge_all(cx: &mut Cx<'_>, keys: Args<'_>) -> Result<(Box<Registers>, bool), Error> {
+    let mut registers = Box::<Registers>::default();
     let mut dense = false;
     for bytes in keys.iter() {
         let key = cx.data.key(bytes);
@@ -278,8 +278,8 @@ fn pfdebug(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             cx.reply.integer(i64::from(converted));
         } else {
             cx.reply.array(REGISTERS);
-            for register in &registers {
-                cx.reply.integer(i64::from(*register));
+            for index in 0..REGISTERS {
+                cx.reply.integer(i64::from(registers[index]));
             }
         }
     } else {

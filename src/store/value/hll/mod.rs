@@ -8,8 +8,10 @@
 //! Clients can write arbitrary bytes to a string, so all input is validated while reading and never
 //! causes a panic.
 
-mod dense;
 pub mod sparse;
+mod unpacked;
+
+pub use unpacked::Registers;
 
 /// Number of registers. The lowest 14 bits of an element's hash select one.
 pub const REGISTERS: usize = 1 << INDEX_BITS;
@@ -54,9 +56,6 @@ impl HllEncoding {
 /// The registers of a HyperLogLog are invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CorruptHll;
-
-/// One byte per register, for merging.
-pub type Registers = [u8; REGISTERS];
 
 /// The number of registers with each value.
 type Histogram = [u32; REGISTER_MAX as usize + 1];
@@ -179,13 +178,13 @@ pub fn to_dense(bytes: &mut Vec<u8>) -> Result<bool, CorruptHll> {
 /// [`CorruptHll`] if the registers are invalid.
 pub fn merge(into: &mut Registers, bytes: &[u8]) -> Result<(), CorruptHll> {
     if encoding(bytes) == Some(HllEncoding::Dense) {
-        dense::merge(into, &bytes[HEADER_BYTES..]);
+        unpacked::merge(into, &bytes[HEADER_BYTES..]);
         return Ok(());
     }
     sparse::walk(bytes, |value, indexes| {
         if value > 0 {
-            for register in &mut into[indexes] {
-                *register = value.max(*register);
+            for index in indexes {
+                into[index] = value.max(into[index]);
             }
         }
     })
@@ -209,10 +208,10 @@ pub fn count(bytes: &[u8]) -> Result<u64, CorruptHll> {
 
 /// Estimates the number of distinct elements from merged registers.
 pub fn count_registers(registers: &Registers) -> u64 {
-    estimate(&dense::histogram(registers))
+    estimate(&unpacked::histogram(registers))
 }
 
-/// Raises all registers to those of `merged`, as [`raise`] would one by one.
+/// Raises all registers as [`raise`] would one by one. `merged` must include the present ones.
 ///
 /// # Errors
 /// [`CorruptHll`] if the registers are invalid.
@@ -221,16 +220,13 @@ pub fn raise_all(
     merged: &Registers,
     sparse_max: usize,
 ) -> Result<(), CorruptHll> {
-    let mut present = registers(bytes)?;
-    let mut higher = (0..REGISTERS).filter(|index| merged[*index] > present[*index]);
-    while encoding(bytes) == Some(HllEncoding::Sparse)
-        && let Some(index) = higher.next()
-    {
-        raise(bytes, index, merged[index], sparse_max)?;
-    }
-
-    if encoding(bytes) == Some(HllEncoding::Dense) {
-        dense::raise_and_pack(&mut present, merged, &mut bytes[HEADER_BYTES..]);
+    if encoding(bytes) == Some(HllEncoding::Sparse) {
+        let present = registers(bytes)?;
+        for index in (0..REGISTERS).filter(|index| merged[*index] > present[*index]) {
+            raise(bytes, index, merged[index], sparse_max)?;
+        }
+    } else {
+        unpacked::pack(merged, &mut bytes[HEADER_BYTES..]);
     }
     Ok(())
 }
@@ -262,7 +258,7 @@ fn set(registers: &mut [u8], index: usize, value: u8) {
 /// # Errors
 /// [`CorruptHll`] if the registers are invalid.
 pub fn registers(bytes: &[u8]) -> Result<Box<Registers>, CorruptHll> {
-    let mut all = Box::new([0; REGISTERS]);
+    let mut all = Box::<Registers>::default();
     merge(&mut all, bytes)?;
     Ok(all)
 }
@@ -343,7 +339,7 @@ fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
 pub fn self_test() -> bool {
     let mut sparse = empty();
     let mut dense = empty();
-    let mut unpacked = [0u8; REGISTERS];
+    let mut unpacked = Registers::default();
     if to_dense(&mut dense).is_err() {
         return false;
     }

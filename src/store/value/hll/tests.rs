@@ -1,9 +1,9 @@
 //! HyperLogLogs against unpacked register arrays, and against corrupt bytes.
 
 use super::{
-    DENSE_BYTES, HEADER_BYTES, HllEncoding, REGISTERS, cached_count, count, count_registers, empty,
-    encoding, get, invalidate, merge, murmur64a, raise, raise_dense, register_for, registers,
-    self_test, set, sparse, to_dense,
+    DENSE_BYTES, HEADER_BYTES, HllEncoding, REGISTERS, Registers, cached_count, count,
+    count_registers, empty, encoding, get, invalidate, merge, murmur64a, raise, raise_all,
+    raise_dense, register_for, registers, self_test, set, sparse, to_dense,
 };
 use larder_base::rng::Rng;
 
@@ -44,7 +44,7 @@ fn sparse_registers_match_unpacked_ones() {
     let mut rng = Rng::seeded(2);
     for sparse_max in [30, 100, 3000, usize::MAX] {
         let mut bytes = empty();
-        let mut unpacked = [0u8; REGISTERS];
+        let mut unpacked = Registers::default();
         for round in 0..4000 {
             // Mostly few registers and small values, so that runs become adjacent.
             let index = if round % 3 == 0 {
@@ -71,6 +71,13 @@ fn sparse_registers_match_unpacked_ones() {
         );
         assert_eq!(*registers(&dense).unwrap(), unpacked);
         assert_eq!(count(&dense), count(&bytes));
+
+        let mut empty_dense = empty();
+        to_dense(&mut empty_dense).unwrap();
+        for mut merged in [empty(), empty_dense] {
+            raise_all(&mut merged, &unpacked, sparse_max).unwrap();
+            assert_eq!(*registers(&merged).unwrap(), unpacked);
+        }
     }
 }
 
@@ -106,7 +113,7 @@ fn corrupt_bytes_are_rejected() {
                 _ => bytes.insert(at, rng.next_u64() as u8),
             }
         }
-        let mut all = [0; REGISTERS];
+        let mut all = Registers::default();
         assert_eq!(count(&bytes).is_ok(), merge(&mut all, &bytes).is_ok());
         let mut other = bytes.clone();
         assert_eq!(to_dense(&mut other).is_ok(), count(&bytes).is_ok());
