@@ -28,7 +28,6 @@ const HIDDEN: &Functions = &[
     ("is_c_function", |stack| {
         stack.push_boolean(stack.is_c_function(1))
     }),
-    ("sort_plain", table::sort_plain),
 ];
 
 /// The sandbox of one interpreter.
@@ -57,6 +56,9 @@ impl Sandbox {
         let raw = run_lua(stack, "return _G", &[], handler)?;
         // A table's metamethods need Lua code.
         let index = run_lua(stack, "return function(t, k) return t[k] end", &[], handler)?;
+
+        stack.push_field(raw, "table")?;
+        base::add_with_fallback(stack, hidden, stack.top(), "sort", table::sort_plain)?;
 
         let globals = stack.push_table(0, 0)?;
         base::add(stack, globals, raw)?;

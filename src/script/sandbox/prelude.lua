@@ -5,7 +5,7 @@ local hidden, globals = ...
 local error, next, rawget, select, type, raw_pcall = error, next, rawget, select, type, pcall
 local concat, raw_sort, raw_coroutine, raw_resume = table.concat, table.sort, coroutine, coroutine.resume
 local fail, caught, switched = hidden.fail, hidden.caught, hidden.switched
-local is_c_function, sort_plain, loadstring = hidden.is_c_function, hidden.sort_plain, globals.loadstring
+local is_c_function, sort_plain, loadstring = hidden.is_c_function, hidden.sort, globals.loadstring
 
 local tables, coroutines = globals.table, {}
 globals.coroutine = coroutines
@@ -111,7 +111,8 @@ function tables.sort(...)
   local t, order = ...
   if type(t) ~= 'table' then bad_type('sort', 1, 'table', ...) end
   if order == nil then
-    if not sort_plain(t) then raw_sort(t, less) end
+    local is_unsorted = sort_plain(t)
+    if is_unsorted then raw_sort(t, less) end
     return
   end
 

@@ -26,7 +26,7 @@ pub(crate) fn add(stack: &mut Stack<'_>, globals: usize, raw: usize) -> Result {
 }
 
 /// Adds a function that can [fall back](Stack::fall_back) on the one of this name in `raw`.
-pub(super) fn add_with_fallback(
+pub(crate) fn add_with_fallback(
     stack: &mut Stack<'_>,
     table: usize,
     raw: usize,

@@ -9,6 +9,8 @@ use crate::sandbox::readonly_tables::check_writable;
 /// Most bytes that [`sort_plain`] copies. They take some milliseconds to sort, without a
 /// checkpoint.
 const PLAIN_SORT_MAX_BYTES: usize = 1 << 20;
+/// The same for Lua's own `sort`, which takes quadratic time at worst.
+const C_SORT_MAX_BYTES: usize = 1 << 10;
 
 const FUNCTIONS: &Functions = &[("concat", concat), ("insert", insert), ("remove", remove)];
 
@@ -104,7 +106,8 @@ fn concat(stack: &mut Stack<'_>) -> Result {
     stack.push_string(out)
 }
 
-/// Sorts a table of moderate size that has only numbers, or only strings. Returns whether it did.
+/// Sorts a table of moderate size that has only numbers, or only strings, and leaves a tiny one of
+/// other values to Lua's own `sort`. Returns true for all others, which need a comparison in Lua.
 pub(crate) fn sort_plain(stack: &mut Stack<'_>) -> Result {
     let length = length(stack)?;
     let mut numbers = Vec::new();
@@ -114,19 +117,28 @@ pub(crate) fn sort_plain(stack: &mut Stack<'_>) -> Result {
         stack.context().count_steps(1)?;
         stack.push_element(1, at)?;
         bytes += size_of::<Box<[u8]>>();
+        if let Value::String(text) = stack.last() {
+            bytes += text.len();
+        }
+        if bytes > PLAIN_SORT_MAX_BYTES {
+            stack.pop(1);
+            return stack.push_boolean(true);
+        }
+
         match stack.last() {
-            Value::Number(number) if texts.is_empty() && !number.is_nan() => numbers.push(number),
-            Value::String(text) if numbers.is_empty() && text.len() < PLAIN_SORT_MAX_BYTES => {
-                bytes += text.len();
-                texts.push(text.into());
-            }
-            _ => bytes = usize::MAX,
+            Value::Number(number) if !number.is_nan() => numbers.push(number),
+            Value::String(text) => texts.push(text.into()),
+            _ => {}
         }
         stack.pop(1);
+    }
 
-        if bytes > PLAIN_SORT_MAX_BYTES {
-            return stack.push_boolean(false);
-        }
+    if numbers.len().max(texts.len()) < length as usize {
+        return if bytes <= C_SORT_MAX_BYTES {
+            stack.fall_back()
+        } else {
+            stack.push_boolean(true)
+        };
     }
 
     // Lua compares strings by the locale, which is C's.
@@ -141,5 +153,5 @@ pub(crate) fn sort_plain(stack: &mut Stack<'_>) -> Result {
         stack.push_string(text)?;
         stack.set_element(1, at)?;
     }
-    stack.push_boolean(true)
+    Ok(())
 }
