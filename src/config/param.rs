@@ -3,6 +3,9 @@
 //! Rows are constants. They hold no value, only the functions that read and write one in a
 //! [`Config`].
 
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
 use crate::error::InvalidValue;
 use crate::params::{Config, PARAMS};
 
@@ -249,7 +252,11 @@ impl Param {
 
 /// The row with this name or alias, ignoring case.
 pub fn find(name: &str) -> Option<&'static Param> {
-    PARAMS.iter().find(|param| param.is_named(name))
+    static BY_NAME: LazyLock<HashMap<&str, &Param>> = LazyLock::new(|| {
+        let with_names = |param: &'static Param| param.names().map(move |name| (name, param));
+        PARAMS.iter().flat_map(with_names).collect()
+    });
+    BY_NAME.get(name.to_ascii_lowercase().as_str()).copied()
 }
 
 /// The rows that operators see in the documentation, the help and the printed configuration.

@@ -230,23 +230,30 @@ impl ConfigStore {
     /// Matching ignores case. A name without wildcards is returned as the client wrote it.
     pub fn get(&self, patterns: &[&[u8]]) -> Vec<(String, String)> {
         let config = self.load();
-        // Clients mostly ask for a name, which is far quicker to compare than a pattern.
-        let has_wildcard = |pattern: &&[u8]| pattern.iter().any(|byte| b"*?[\\".contains(byte));
-        let are_names = !patterns.iter().any(has_wildcard);
-
         let mut found = Vec::new();
+        let mut add = |name: &str, param, pattern| {
+            let shown = match std::str::from_utf8(pattern) {
+                Ok(typed) if typed.eq_ignore_ascii_case(name) => typed,
+                _ => name,
+            };
+            found.push((String::from(shown), shown_value(param, &config)));
+        };
+
+        // Clients mostly ask for one name.
+        if let [pattern] = patterns
+            && let Ok(name) = std::str::from_utf8(pattern)
+            && let Some(param) = crate::param::find(name)
+        {
+            add(name, param, pattern);
+            return found;
+        }
+
         for param in PARAMS {
             for name in param.names() {
-                let matching = patterns.iter().find(|pattern| match are_names {
-                    true => pattern.eq_ignore_ascii_case(name.as_bytes()),
-                    false => glob::matches(pattern, name.as_bytes(), true),
-                });
-                let Some(pattern) = matching else { continue };
-                let shown = match std::str::from_utf8(pattern) {
-                    Ok(typed) if typed.eq_ignore_ascii_case(name) => typed,
-                    _ => name,
-                };
-                found.push((String::from(shown), shown_value(param, &config)));
+                let is_matching = |pattern: &&&[u8]| glob::matches(pattern, name.as_bytes(), true);
+                if let Some(pattern) = patterns.iter().find(is_matching) {
+                    add(name, param, pattern);
+                }
             }
         }
         found

@@ -370,7 +370,9 @@ fn write_info(reply: &mut Reply, entry: &Command) {
 fn write_names(reply: &mut Reply, names: impl Iterator<Item = &'static str> + Clone, prefix: &str) {
     reply.set(names.clone().count());
     for name in names {
-        reply.simple(&format!("{prefix}{name}"));
+        for part in ["+", prefix, name, "\r\n"] {
+            reply.raw(part.as_bytes());
+        }
     }
 }
 

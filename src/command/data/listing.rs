@@ -173,11 +173,22 @@ fn list_slice(
     let shard_map = data.shard_map();
     let end_bytes = out.pending_bytes() + SLICE_BYTES;
     let mut entries = 0;
+
+    // Most patterns are a prefix and a star.
+    let literal_bytes = pattern
+        .iter()
+        .take_while(|byte| !b"*?[\\".contains(byte))
+        .count();
+    let (prefix, wildcards) = pattern.split_at(literal_bytes);
+    let is_prefix_enough = wildcards == b"*";
+
     while !listing.shards.is_empty() && entries < SLICE_ENTRIES && out.pending_bytes() < end_bytes {
         let from = listing.next;
         let step = data.with_shard(listing.shards.start, |shard| {
             let db = shard.existing_db_mut(number)?;
-            let is_match = |key: &[u8]| pattern == b"*" || glob::matches(pattern, key, false);
+            let is_match = |key: &[u8]| {
+                key.starts_with(prefix) && (is_prefix_enough || glob::matches(pattern, key, false))
+            };
             db.scanner()
                 .scan_buckets(from, now_ms, is_match, |key, lowest_hash| {
                     if lowest_hash == 0 || shard_map.hash(key) >= lowest_hash {

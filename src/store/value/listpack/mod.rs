@@ -377,15 +377,21 @@ impl<'a> Pack<'a> {
         }
     }
 
-    /// The number of leading pairs of elements for which `is_before` holds, and the offset of the
-    /// next pair. It must hold for no later pair, and gets to see only a few.
+    /// The number of pairs of elements from `from` on for which `is_before` holds, and the offset
+    /// of the next pair. It must hold for no later pair, and gets to see only a few.
     pub(crate) fn partition_pairs(
         self,
+        from: Option<PackOffset>,
         is_before: impl Fn(Element<'a>, Element<'a>) -> bool,
     ) -> (usize, Option<PackOffset>) {
-        self.prefetch();
+        let Some(mut at) = from else {
+            return (0, None);
+        };
+        if from == self.first() {
+            self.prefetch();
+        }
+
         let mut count = 0;
-        let mut at = PackOffset::of(HEADER_BYTES);
         for stride in [16, 4, 1] {
             loop {
                 let (last, _) = self.skip(at, 2 * (stride - 1));

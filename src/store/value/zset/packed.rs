@@ -48,7 +48,7 @@ pub(super) fn insertion_point(pack: Pack<'_>, member: &[u8], score: f64) -> Opti
     if is_before(pack.get(pack.prev(last_score)?), pack.get(last_score)) {
         return None;
     }
-    pack.partition_pairs(is_before).1
+    pack.partition_pairs(pack.first(), is_before).1
 }
 
 /// Validates a listpack as a sorted set: distinct members with valid scores, in order.

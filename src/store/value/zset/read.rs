@@ -68,23 +68,22 @@ impl<'a> SortedSetRef<'a> {
 
     /// Ranks of the members whose scores are in `range`.
     pub fn ranks_by_score(self, range: &ScoreRange) -> Range<usize> {
-        let start = self.count_scores(|score| range.starts_above(score));
-        let end = self.count_scores(|score| range.reaches_to(score));
-        start..end.max(start)
-    }
-
-    /// Number of members whose scores are low enough for `is_before`.
-    fn count_scores(self, is_before: impl Fn(f64) -> bool) -> usize {
-        match self {
-            // Many ranges are open at one end.
-            _ if !is_before(f64::NEG_INFINITY) => 0,
-            _ if is_before(f64::INFINITY) => self.len(),
+        let is_below = |score| range.starts_above(score);
+        let is_reached = |score| range.reaches_to(score);
+        let (start, end) = match self {
             Self::Packed(pack) => {
-                pack.partition_pairs(|_, score| is_before(score_of(score)))
-                    .0
+                let (start, at) =
+                    pack.partition_pairs(pack.first(), |_, text| is_below(score_of(text)));
+                // Many ranges are open at the end.
+                if is_reached(f64::INFINITY) {
+                    return start..self.len();
+                }
+                let (inside, _) = pack.partition_pairs(at, |_, text| is_reached(score_of(text)));
+                (start, start + inside)
             }
-            Self::Large(large) => large.count_scores(is_before),
-        }
+            Self::Large(large) => (large.count_scores(is_below), large.count_scores(is_reached)),
+        };
+        start..end.max(start)
     }
 
     /// Ranks of the members in `range`. Unspecified unless all scores are equal, as in Redis.
@@ -117,7 +116,7 @@ impl<'a> SortedSetRef<'a> {
     pub(crate) fn count_until(self, score: f64, member: &[u8]) -> usize {
         match self {
             Self::Packed(pack) => {
-                pack.partition_pairs(|other, text| {
+                pack.partition_pairs(pack.first(), |other, text| {
                     order(score_of(text), other, score, member).is_le()
                 })
                 .0
