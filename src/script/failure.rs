@@ -29,6 +29,7 @@ pub(crate) fn push_error_table(stack: &mut Stack<'_>, line: &[u8], from_command:
 /// An error table with the code `ERR`, as the functions of `redis` raise it.
 #[cold]
 pub(crate) fn raise_reply(stack: &mut Stack<'_>, text: &str) -> Error {
+    stack.abandon_walks();
     push_error_table(stack, format!("ERR {text}").as_bytes(), false)
         .err()
         .unwrap_or(Error::Raised)

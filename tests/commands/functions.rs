@@ -34,7 +34,7 @@ fn fcall_passes_keys_and_arguments() {
             &[
                 ("set", "return redis.call('set', keys[1], args[1])"),
                 ("get", "return redis.call('get', keys[1])"),
-                ("tail", "return unpack(nil)"),
+                ("tail", "return table.sort(nil)"),
             ],
         );
         client.check_all(
@@ -43,7 +43,7 @@ fn fcall_passes_keys_and_arguments() {
             GET k                       => "v"
             FCALL GET 1 k               => "v"
             FCALL none 0                => -ERR Function not found
-            FCALL tail 0                => -ERR bad argument #1 to 'unpack' (table expected, got nil) script: tail, on @user_function:4.
+            FCALL tail 0                => -ERR bad argument #1 to 'sort' (table expected, got nil) script: tail, on @user_function:4.
             FCALL set x                 => -ERR Bad number of keys provided
             FCALL set -1                => -ERR Number of keys can't be negative
             FCALL set 2 k               => -ERR Number of keys can't be greater than number of args

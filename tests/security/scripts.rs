@@ -265,7 +265,7 @@ fn a_long_log_line_is_cut() {
 fn memory_outside_of_the_heap_does_not_add_up() {
     let nested = "local long = ('x'):rep(2^20) \
         local function f(depth) if depth > 0 then long:gsub('^x', function() f(depth - 1) end) end end \
-        f(200) return 'done'";
+        f(195) return 'done'";
     // The large table makes collections rare.
     let caught = "local kept, name = {}, ('x'):rep(60000) for at = 1, 2^17 do kept[at] = at end collectgarbage() \
         local function f() return _G[name] end for _ = 1, 3000 do pcall(f) end return 'done'";

@@ -75,6 +75,8 @@ pub(crate) struct Stack<'a> {
     pinned: usize,
     /// The values up to this slot cannot be removed. It is above `pinned` during a walk.
     floor: usize,
+    /// No walk may go on, because its key may be gone.
+    has_abandoned_walks: bool,
     top: usize,
     /// The last slot for which Lua has room.
     end: usize,
@@ -96,6 +98,7 @@ impl<'a> Stack<'a> {
             argument_count: top,
             pinned: top,
             floor: top,
+            has_abandoned_walks: false,
             top,
             end: top + FIRST_SLOTS,
             fallback: None,
@@ -444,7 +447,7 @@ impl<'a> Stack<'a> {
     /// returns false.
     #[inline]
     pub(crate) fn next_pair(&mut self, walk: &mut Walk) -> bool {
-        assert!(self.floor == walk.key, "not the innermost walk");
+        self.assert_innermost(walk);
         self.truncate(walk.key);
         // SAFETY: see `Walk`, whose start has reserved the slot of the value.
         if unsafe { ffi::lua_next(self.state, walk.table as c_int) } != 0 {
@@ -461,9 +464,21 @@ impl<'a> Stack<'a> {
     /// Ends the innermost walk before its last pair.
     #[inline]
     pub(crate) fn end_walk(&mut self, walk: Walk) {
-        assert!(self.floor == walk.key, "not the innermost walk");
+        self.assert_innermost(&walk);
         self.floor = walk.outer_floor;
         self.truncate(walk.key - 1);
+    }
+
+    /// Ends all walks for the rest of the call, so that an error can have a table.
+    pub(crate) fn abandon_walks(&mut self) {
+        self.has_abandoned_walks = true;
+        self.floor = self.pinned;
+    }
+
+    #[inline]
+    fn assert_innermost(&self, walk: &Walk) {
+        let is_innermost = self.floor == walk.key && !self.has_abandoned_walks;
+        assert!(is_innermost, "not the innermost walk");
     }
 
     #[inline]
