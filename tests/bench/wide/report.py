@@ -14,7 +14,7 @@ CHART = pathlib.Path(__file__).with_name("families.svg")
 WIDTH, MARGIN, LEFT, RIGHT, TOP, ROW_STEP = 920, 20, 130, 480, 96, 24
 # The chart's axis is logarithmic, and ends at these multiples.
 TICKS = (0.0625, 0.125, 0.25, 0.5, 1, 2)
-TITLE_MAX = 56
+TITLE_MAX = 46
 # The setups whose rows the chart has: the family `cluster` needs a node of one.
 CHARTED = ("one server", "a node of a cluster")
 WORST_ROWS = 5
@@ -87,7 +87,7 @@ def draw(results, method):
         x = x_of(tick)
         parts += [
             line(x, TOP - 16, x, bottom - 12, "limit" if tick == 1 else "grid"),
-            text(x, TOP - 22, f"{tick:.2g}", "middle"),
+            text(x, TOP - 22, f"{tick:g}", "middle"),
         ]
 
     for number, family in enumerate(families):

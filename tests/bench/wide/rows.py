@@ -231,7 +231,7 @@ add(
 add(
     "connection",
     shapes("string", [100]),
-    "the same with TLS",
+    "connect with TLS, GET and close",
     load=loads.connections(is_tls=True),
     needs="tls",
 )
