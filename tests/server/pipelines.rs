@@ -255,3 +255,26 @@ fn long_values_and_the_requests_behind_them_stay_intact() {
         client.check("APPEND key x", &(bytes + 1).to_string());
     }
 }
+
+/// A network splits short pipelines in the middle of a value all the time.
+#[test]
+fn a_short_pipeline_that_ends_within_a_value_keeps_a_small_buffer() {
+    const CLIENTS: usize = 50;
+    let server = Server::start(&[]);
+    let start = "*1\r\n$4\r\nPING\r\n*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$5000\r\nxxxx";
+    let mut clients: Vec<_> = (0..CLIENTS).map(|_| server.connect()).collect();
+    for client in &mut clients {
+        client.send_raw(start.as_bytes());
+        assert_eq!(client.reply().to_string(), "PONG");
+    }
+
+    let info = server.connect().line("INFO memory").text();
+    let field = info
+        .lines()
+        .find_map(|line| line.strip_prefix("mem_clients_normal:"));
+    let bytes: usize = field.unwrap().trim().parse().unwrap();
+    assert!(
+        (CLIENTS * 5000..CLIENTS * (32 << 10)).contains(&bytes),
+        "{bytes}"
+    );
+}

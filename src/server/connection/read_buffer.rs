@@ -86,7 +86,8 @@ impl Connection {
         let used = self.execute(&input[..length], None, worker, scanned, output, budget);
         if used < length {
             self.buffer_input(&input[used..length]);
-            if used > 0 {
+            // The larger buffer must be in proportion to what the client has just sent.
+            if used > 0 && length >= READ_BYTES / 4 {
                 self.widen_for_pipeline();
             }
         }
