@@ -116,7 +116,7 @@ fn run_command(stack: &mut Stack<'_>, exchange: &mut Exchange) -> Result {
         make_room(stack, reply.len() * HEAP_BYTES_PER_REPLY_BYTE)?;
         context
             .heap
-            .beside(reply.len(), || push_reply(stack, reply))?;
+            .with_buffer_counted(reply.len(), || push_reply(stack, reply))?;
     }
     (!reply.starts_with(b"-")).ok_or(Error::Raised)
 }

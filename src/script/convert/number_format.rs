@@ -114,7 +114,7 @@ impl NumberText {
     }
 }
 
-fn integer_of(digits: &[u8]) -> u64 {
+fn parse_digits(digits: &[u8]) -> u64 {
     let digits = digits.iter().filter(|byte| byte.is_ascii_digit());
     digits.fold(0, |sum, digit| sum * 10 + u64::from(digit - b'0'))
 }
@@ -130,7 +130,7 @@ fn round_shortest(size: f64, digits: usize) -> Option<(u64, i32)> {
     let (shortest, count, scale) = num::shortest_digits(size);
     let (kept, dropped) = shortest[..count].split_at(count.min(digits));
     let is_up = dropped.first().is_some_and(|digit| *digit >= b'5');
-    let mantissa = integer_of(kept) + u64::from(is_up);
+    let mantissa = parse_digits(kept) + u64::from(is_up);
     (dropped != b"5").then_some((mantissa, scale + dropped.len() as i32))
 }
 
@@ -139,7 +139,7 @@ fn round_exactly(size: f64, digits: usize) -> (u64, i32) {
     let text = format!("{size:.*e}", digits - 1);
     let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
     let scale = exponent.parse::<i32>().unwrap_or(0) - (digits as i32 - 1);
-    (integer_of(mantissa.as_bytes()), scale)
+    (parse_digits(mantissa.as_bytes()), scale)
 }
 
 /// Truncates a double as C does on x86-64: NaN and values out of range become `i64::MIN`.

@@ -59,7 +59,11 @@ impl Heap {
     }
 
     /// Runs `work` while a buffer outside of the heap takes its part of the limit.
-    pub(crate) fn beside<R>(&self, buffer_bytes: usize, work: impl FnOnce() -> R) -> R {
+    pub(crate) fn with_buffer_counted<R>(
+        &self,
+        buffer_bytes: usize,
+        work: impl FnOnce() -> R,
+    ) -> R {
         let limit_bytes = self.limit_bytes();
         self.set_limit(limit_bytes.saturating_sub(buffer_bytes));
         let outcome = work();

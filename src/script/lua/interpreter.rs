@@ -54,8 +54,9 @@ pub(crate) struct Context {
     steps_left: Cell<isize>,
     /// The main thread; null while Lua creates or closes it.
     main: Cell<*mut ffi::lua_State>,
-    /// The registry's index of [`stack::run_operation`], and the argument of its next call.
+    /// Where Lua's registry keeps the C function [`stack::run_operation`].
     pub(super) run_operation: Cell<c_int>,
+    /// The operation that this function runs next.
     pub(super) operation: Cell<Option<*const Operation<'static>>>,
 }
 
@@ -181,11 +182,11 @@ impl Context {
             return Ok(false);
         };
 
-        let verdict = self.pace.advance(stride, now_ns);
-        if verdict.is_checkpoint {
+        let outcome = self.pace.advance(stride, now_ns);
+        if outcome.is_checkpoint {
             self.checkpoint()?;
         }
-        Ok(verdict.is_slow)
+        Ok(outcome.is_slow)
     }
 
     /// Checks now whether the script must end.
@@ -282,7 +283,7 @@ pub(super) unsafe fn set_stride(state: *mut ffi::lua_State, instructions: c_int)
 
 /// Ends a script that must stop, with nil as the error.
 unsafe extern "C-unwind" fn hook(state: *mut ffi::lua_State, _: *mut ffi::lua_Debug) {
-    // SAFETY: Lua passes the running thread, with free places above the script's frame.
+    // SAFETY: Lua passes the running thread, with free stack slots above the script's frame.
     unsafe {
         let context = Context::of(state);
         let stride = ffi::lua_gethookcount(state);

@@ -1,5 +1,6 @@
-//! A safe interface to Lua 5.1 that works on Lua's stack, as its C API does. It keeps no references
-//! to values and protects few calls, so a value costs a Rust function what it costs one in C.
+//! A safe interface to Lua 5.1 that works on Lua's stack, as its C API does. It puts no value
+//! into the registry just to read it, and rarely needs `lua_pcall`. So a function in Rust is as
+//! fast as one in C.
 //!
 //! - [`interpreter`]: the state, and the functions through which Lua calls Rust.
 //! - [`stack`]: the values of one call.

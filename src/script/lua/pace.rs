@@ -36,7 +36,7 @@ pub(super) struct Pace {
 }
 
 /// What follows a stride.
-pub(super) struct Verdict {
+pub(super) struct StrideOutcome {
     pub is_checkpoint: bool,
     pub is_slow: bool,
 }
@@ -50,14 +50,14 @@ impl Pace {
 
     /// Counts a stride that has ended now.
     #[inline]
-    pub(super) fn advance(&self, stride: c_int, now_ns: u64) -> Verdict {
+    pub(super) fn advance(&self, stride: c_int, now_ns: u64) -> StrideOutcome {
         self.instructions.update(|count| count + stride);
         let is_slow = now_ns.saturating_sub(self.checkpoint_ns.get()) >= SLOW_NS;
         let is_checkpoint = is_slow || self.instructions.get() >= CHECKPOINT_INSTRUCTIONS;
         if is_checkpoint {
             self.start(now_ns);
         }
-        Verdict {
+        StrideOutcome {
             is_checkpoint,
             is_slow,
         }

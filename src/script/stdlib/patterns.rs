@@ -28,7 +28,7 @@ const REPLACEMENT: usize = 3;
 
 /// Turns an error of the matcher into one of the script.
 #[inline]
-fn checked<T>(stack: &mut Stack<'_>, outcome: std::result::Result<T, MatchError>) -> Result<T> {
+fn or_raise<T>(stack: &mut Stack<'_>, outcome: std::result::Result<T, MatchError>) -> Result<T> {
     outcome.map_err(|error| match error {
         MatchError::Malformed(why) => stack.fail(why),
         MatchError::Stopped => Error::Stopped,
@@ -41,7 +41,7 @@ fn push_capture(
     index: usize,
     found: Match,
 ) -> Result {
-    match checked(stack, matcher.capture(index, found))? {
+    match or_raise(stack, matcher.capture(index, found))? {
         Capture::Text(start, end) => stack.push_string(&matcher.subject()[start..end]),
         Capture::Position(at) | Capture::Open(at) => stack.push_number((at + 1) as f64),
     }
@@ -85,7 +85,7 @@ fn search(stack: &mut Stack<'_>, is_find: bool) -> Result {
     }
 
     let mut matcher = Matcher::new(subject, pattern, true, stack.context());
-    let Some(found) = checked(stack, matcher.find(from))? else {
+    let Some(found) = or_raise(stack, matcher.find(from))? else {
         return stack.push_nil();
     };
 
@@ -117,7 +117,7 @@ fn next_match(stack: &mut Stack<'_>) -> Result {
     let from = stack.number(from)? as usize;
 
     let mut matcher = Matcher::new(subject, pattern, false, stack.context());
-    let Some(found) = checked(stack, matcher.find(from))? else {
+    let Some(found) = or_raise(stack, matcher.find(from))? else {
         return Ok(());
     };
 
@@ -155,7 +155,7 @@ fn substitute(stack: &mut Stack<'_>) -> Result {
     let mut copied = 0;
     let mut from = 0;
     while replaced < replaced_max
-        && let Some(found) = checked(stack, result.matcher.find(from))?
+        && let Some(found) = or_raise(stack, result.matcher.find(from))?
     {
         result.append(stack, &subject[copied..found.start])?;
         match template {
@@ -195,7 +195,7 @@ impl Substitution<'_> {
 
     /// Appends `template`, in which `%0` to `%9` stand for captures.
     fn expand(&mut self, stack: &mut Stack<'_>, template: &[u8], found: Match) -> Result {
-        checked(stack, self.matcher.count_steps(template.len()))?;
+        or_raise(stack, self.matcher.count_steps(template.len()))?;
         let subject = self.matcher.subject();
 
         let mut rest = template;
@@ -206,7 +206,7 @@ impl Substitution<'_> {
                 b'0' => self.append(stack, &subject[found.start..found.end])?,
                 digit @ b'1'..=b'9' => {
                     let capture = self.matcher.capture(usize::from(digit - b'1'), found);
-                    match checked(stack, capture)? {
+                    match or_raise(stack, capture)? {
                         Capture::Text(start, end) => self.append(stack, &subject[start..end])?,
                         Capture::Position(at) | Capture::Open(at) => {
                             self.append(stack, NumberText::of((at + 1) as f64).as_ref())?;
@@ -236,7 +236,7 @@ impl Substitution<'_> {
 
         // Calls may nest, and their results together must stay within the limit.
         let heap = &stack.context().heap;
-        heap.beside(self.bytes.len(), || stack.call(arguments, handler))?;
+        heap.with_buffer_counted(self.bytes.len(), || stack.call(arguments, handler))?;
 
         match stack.last() {
             Value::Nil | Value::Boolean(false) => {

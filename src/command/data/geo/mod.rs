@@ -93,7 +93,8 @@ fn degrees_text(degrees: f64) -> String {
     const PLACES: u32 = 70;
 
     let fraction = (degrees.abs().fract() * (1_u128 << PLACES) as f64) as u128 * SCALE;
-    let (decimals, rest) = (fraction >> PLACES, fraction % (1 << PLACES));
+    let decimals = fraction >> PLACES;
+    let rest = fraction % (1 << PLACES);
     // A half rounds to the even digit. No double below 1 is near enough to it to round up to 1.
     let decimals = decimals as u64 + u64::from(rest + decimals % 2 > 1 << (PLACES - 1));
 

@@ -27,7 +27,7 @@ pub(super) enum Setting {
     DecodeInvalidNumbers,
 }
 
-/// A number for each [`Setting`].
+/// The value of each [`Setting`], in the order of its variants.
 #[derive(Clone, Copy)]
 pub(super) struct Settings([i32; 9]);
 
