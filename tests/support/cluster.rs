@@ -28,6 +28,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -107,6 +108,8 @@ pub struct Node {
     dir: PathBuf,
     starts: usize,
     child: Option<Child>,
+    /// The process of the last start has accepted a connection.
+    has_listened: AtomicBool,
 }
 
 /// A line of CLUSTER NODES.
@@ -249,6 +252,7 @@ impl Cluster {
             dir,
             starts: 0,
             child: None,
+            has_listened: AtomicBool::new(false),
         });
         number
     }
@@ -280,6 +284,7 @@ impl Cluster {
             File::create(node.dir.join(format!("output-{}", node.starts))).expect("a file");
         let errors = output.try_clone().expect("a file");
         node.starts += 1;
+        node.has_listened = AtomicBool::new(false);
         command
             .current_dir(&node.dir)
             .stdin(Stdio::null())
@@ -498,10 +503,26 @@ impl Cluster {
             .collect()
     }
 
+    /// A connection to a node. A process that has just been started gets the time to listen, but a
+    /// port that was open must stay so.
     #[track_caller]
     pub fn connect(&self, number: usize) -> Client {
-        self.dial(number)
-            .unwrap_or_else(|error| panic!("node {number}: {error}\n{}", self.output()))
+        let node = &self.nodes[number];
+        let began = Instant::now();
+        loop {
+            let is_starting = node.child.is_some() && !node.has_listened.load(Ordering::Relaxed);
+            match self.dial(number) {
+                Ok(client) => return client,
+                Err(error)
+                    if error.kind() == io::ErrorKind::ConnectionRefused
+                        && is_starting
+                        && began.elapsed() < LIMIT =>
+                {
+                    thread::sleep(PAUSE);
+                }
+                Err(error) => panic!("node {number}: {error}\n{}", self.output()),
+            }
+        }
     }
 
     /// A connection to a node, opened in the node's network namespace.
@@ -511,6 +532,10 @@ impl Cluster {
             Some(network) => network.at(self.nodes[number].place, || Client::connect(address)),
             None => Client::connect(address),
         }?;
+        self.nodes[number]
+            .has_listened
+            .store(true, Ordering::Relaxed);
+
         if let Some(password) = &self.password {
             client.try_send_raw(format!("AUTH {password}\r\n").as_bytes())?;
             if client.try_receive()?.is_error() {
