@@ -3,9 +3,11 @@
 //!
 //! - [`advice`]: the cause and the cure for certificates that rustls does not take
 //! - `clients`: checks the certificates of clients
+//! - `hybrid`: the post-quantum key exchange
 
 pub mod advice;
 mod clients;
+mod hybrid;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,6 +27,7 @@ use x509_cert::der::{Decode, Encode};
 use crate::choices::{ClientAuth, TlsVersions};
 use crate::error::SettingError;
 use crate::tls::clients::ClientVerifier;
+use crate::tls::hybrid::X25519MlKem768;
 use crate::{Config, file};
 
 /// The clock of a certificate's issuer may be ahead by this much.
@@ -46,7 +49,7 @@ pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
 pub fn provider() -> Arc<CryptoProvider> {
     #[expect(
         deprecated,
-        reason = "ring lacks post-quantum key exchange, but aws-lc adds minutes to each build"
+        reason = "aws-lc adds two minutes of CPU time to each first build"
     )]
     Arc::new(rustls::crypto::ring::default_provider())
 }
@@ -377,7 +380,10 @@ impl TlsFiles {
         auth: ClientAuth,
     ) -> Result<Arc<ServerConfig>, SettingError> {
         let resolver = identity.resolver()?;
-        let builder = ServerConfig::builder_with_provider(provider())
+        let mut provider = Arc::unwrap_or_clone(provider());
+        provider.kx_groups.insert(0, &X25519MlKem768);
+
+        let builder = ServerConfig::builder_with_provider(provider.into())
             .with_protocol_versions(&self.versions());
         let builder = builder.map_err(|why| SettingError(why.to_string()))?;
         Ok(Arc::new(
