@@ -183,18 +183,23 @@ fn set_field_expiry(
     expires_at_ms: u64,
     now_ms: u64,
 ) -> i64 {
-    match hash.as_ref().expires_at_ms(field, now_ms) {
-        None => NO_FIELD,
-        Some(current_ms) if !condition.holds(current_ms, expires_at_ms as i64) => CONDITION_NOT_MET,
-        Some(_) if expires_at_ms <= now_ms => {
-            hash.remove(field, now_ms);
-            FIELD_DELETED
+    let mut result = NO_FIELD;
+    hash.update_expiry(field, now_ms, |current_ms| {
+        if !condition.holds(current_ms, expires_at_ms as i64) {
+            result = CONDITION_NOT_MET;
+        } else if expires_at_ms <= now_ms {
+            result = FIELD_DELETED;
+        } else {
+            result = EXPIRY_CHANGED;
+            return Some(expires_at_ms);
         }
-        Some(_) => {
-            hash.set_expiry(field, Some(expires_at_ms));
-            EXPIRY_CHANGED
-        }
+        current_ms
+    });
+
+    if result == FIELD_DELETED {
+        hash.remove(field, now_ms);
     }
+    result
 }
 
 fn hpersist(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -203,13 +208,13 @@ fn hpersist(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     require_hash(cx, &key)?;
     let fields = parse_fields(args)?;
     let edited = edit_hash(cx, &key, CreateMissing::No, |hash, _| {
-        let each = |field| match hash.as_ref().expires_at_ms(field, now_ms) {
-            None => NO_FIELD,
-            Some(None) => NO_EXPIRY,
-            Some(Some(_)) => {
-                hash.set_expiry(field, None);
-                EXPIRY_CHANGED
-            }
+        let each = |field| {
+            let mut result = NO_FIELD;
+            hash.update_expiry(field, now_ms, |current_ms| {
+                result = current_ms.map_or(NO_EXPIRY, |_| EXPIRY_CHANGED);
+                None
+            });
+            result
         };
         let results: FieldResults = fields.iter().map(each).collect();
         EditOutcome::changed_if(results.contains(&EXPIRY_CHANGED), results)

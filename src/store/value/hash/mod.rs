@@ -10,6 +10,8 @@
 
 use std::collections::HashSet;
 
+use smallvec::SmallVec;
+
 pub use crate::value::hash::field_table::{Field, FieldTable};
 
 use super::listpack::{Element, Pack, PackBuf, PackOffset};
@@ -155,22 +157,48 @@ impl Hash {
     /// Sets the expiration time of a field (Unix ms, not 0) or removes it. Returns false if the
     /// field does not exist.
     pub fn set_expiry(&mut self, name: &[u8], expires_at_ms: Option<u64>) -> bool {
-        if expires_at_ms.is_some() {
-            self.make_with_ttl();
-        }
+        // At time 0 no field has expired.
+        self.update_expiry(name, 0, |_| expires_at_ms)
+    }
+
+    /// As [`Self::set_expiry`], with the time that `update` returns for the present one. The field
+    /// is searched only once. Returns false if it does not exist or has expired.
+    pub fn update_expiry(
+        &mut self,
+        name: &[u8],
+        now_ms: u64,
+        update: impl FnOnce(Option<u64>) -> Option<u64>,
+    ) -> bool {
         let found = self.as_ref().find_packed(name);
-        match (self, found) {
-            (Self::Table(table), _) => table.set_expiry(name, expires_at_ms),
-            (Self::Packed(_), found) => found.is_some(),
+        let present = match &*self {
+            Self::Table(table) => table.get(name).map(|field| field.expires_at_ms),
+            _ => found.map(|place| place.expires_at_ms),
+        };
+        let Some(present_ms) = present.filter(|present_ms| !is_expired(*present_ms, now_ms)) else {
+            return false;
+        };
+
+        let expires_at_ms = update(present_ms);
+        if expires_at_ms != present_ms {
+            self.move_field(name, found, expires_at_ms);
+        }
+        true
+    }
+
+    /// Gives a field another expiration time. `found` is its place in a listpack.
+    fn move_field(&mut self, name: &[u8], found: Option<PackedField>, expires_at_ms: Option<u64>) {
+        match (&mut *self, found) {
+            (Self::Table(table), _) => _ = table.set_expiry(name, expires_at_ms),
             (Self::WithTtl(buf), Some(place)) => {
-                if place.expires_at_ms != expires_at_ms {
-                    let value = buf.as_pack().get(place.value_at).to_vec();
-                    buf.remove(place.at, TRIPLE);
-                    insert_with_ttl(buf, name, &value, expires_at_ms);
-                }
-                true
+                let value = buf.as_pack().get(place.value_at);
+                let value = value.with_bytes(|bytes| SmallVec::<u8, 64>::from(bytes));
+                buf.remove(place.at, TRIPLE);
+                insert_with_ttl(buf, name, &value, expires_at_ms);
             }
-            (Self::WithTtl(_), None) => false,
+            _ => {
+                self.make_with_ttl();
+                self.set_expiry(name, expires_at_ms);
+            }
         }
     }
 
