@@ -161,13 +161,7 @@ pub fn to_dense(bytes: &mut Vec<u8>) -> Result<bool, CorruptHll> {
     }
     dense[ENCODING_AT] = 0;
     let registers = dense.get_mut(HEADER_BYTES..).unwrap_or_default();
-    sparse::walk(bytes, |value, indexes| {
-        if value > 0 {
-            for index in indexes {
-                set(registers, index, value);
-            }
-        }
-    })?;
+    sparse::walk(bytes, |index, value| set(registers, index, value))?;
     *bytes = dense;
     Ok(true)
 }
@@ -181,13 +175,7 @@ pub fn merge(into: &mut Registers, bytes: &[u8]) -> Result<(), CorruptHll> {
         unpacked::merge(into, &bytes[HEADER_BYTES..]);
         return Ok(());
     }
-    sparse::walk(bytes, |value, indexes| {
-        if value > 0 {
-            for index in indexes {
-                into[index] = value.max(into[index]);
-            }
-        }
-    })
+    sparse::walk(bytes, |index, value| into[index] = value.max(into[index]))
 }
 
 /// Estimates the number of distinct elements, ignoring the cached count.
@@ -200,9 +188,8 @@ pub fn count(bytes: &[u8]) -> Result<u64, CorruptHll> {
     }
 
     let mut histogram = [0; _];
-    sparse::walk(bytes, |value, indexes| {
-        histogram[usize::from(value)] += indexes.len() as u32
-    })?;
+    sparse::walk(bytes, |_, value| histogram[usize::from(value)] += 1)?;
+    histogram[0] = REGISTERS as u32 - histogram.iter().sum::<u32>();
     Ok(estimate(&histogram))
 }
 

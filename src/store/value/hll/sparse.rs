@@ -11,7 +11,6 @@
 use super::{CorruptHll, HEADER_BYTES, REGISTERS};
 use smallvec::SmallVec;
 use std::fmt::Write;
-use std::ops::Range;
 
 /// Greatest register value of a run.
 const VALUE_MAX: u8 = 32;
@@ -28,21 +27,35 @@ struct RegisterRun {
     length: usize,
 }
 
-/// Decodes the run at the start of `bytes` and returns it with its encoded length. A missing second
-/// byte reads as 0.
+impl RegisterRun {
+    /// Decodes a run from its first byte, and asks for a second one if it has that. A missing
+    /// second byte reads as 0.
+    #[inline(always)]
+    fn of<'a>(first: u8, second: impl FnOnce() -> Option<&'a u8>) -> Self {
+        let (value, stored) = match first {
+            0x00..0x40 => (0, usize::from(first)),
+            0x40..0x80 => {
+                let second = second().copied().unwrap_or(0);
+                (0, usize::from(first & 0x3F) << 8 | usize::from(second))
+            }
+            _ => ((first >> 2 & 0x1F) + 1, usize::from(first & 3)),
+        };
+        Self {
+            value,
+            length: stored + 1,
+        }
+    }
+}
+
+/// Decodes the run at the start of `bytes` and returns it with its encoded length.
 #[inline]
 fn read(bytes: &[u8]) -> Option<(RegisterRun, usize)> {
-    let first = *bytes.first()?;
-    let (value, length, taken) = match first {
-        0x00..0x40 => (0, usize::from(first) + 1, 1),
-        0x40..0x80 => {
-            let second = bytes.get(1).copied().unwrap_or(0);
-            let stored = usize::from(first & 0x3F) << 8 | usize::from(second);
-            (0, stored + 1, 2)
-        }
-        _ => ((first >> 2 & 0x1F) + 1, usize::from(first & 3) + 1, 1),
-    };
-    Some((RegisterRun { value, length }, taken))
+    let mut taken = 1;
+    let run = RegisterRun::of(*bytes.first()?, || {
+        taken = 2;
+        bytes.get(1)
+    });
+    Some((run, taken))
 }
 
 fn value_byte(value: u8, length: usize) -> u8 {
@@ -64,22 +77,32 @@ pub(super) fn push_run(bytes: &mut impl Extend<u8>, value: u8, length: usize) {
     }
 }
 
-/// Visits the value and the registers of every run.
+/// Visits the index and the value of every register that is not 0.
 ///
 /// # Errors
-/// [`CorruptHll`] if the runs do not cover all registers exactly. Some runs may have been visited,
-/// but none beyond the last register.
-pub fn walk(bytes: &[u8], mut visit: impl FnMut(u8, Range<usize>)) -> Result<(), CorruptHll> {
-    let mut rest = bytes.get(HEADER_BYTES..).unwrap_or_default();
+/// [`CorruptHll`] if the runs do not cover all registers exactly. Some registers may have been
+/// visited, but none beyond the last one.
+#[inline]
+pub fn walk(bytes: &[u8], mut visit: impl FnMut(usize, u8)) -> Result<(), CorruptHll> {
+    let mut rest = bytes.get(HEADER_BYTES..).unwrap_or_default().iter();
     let mut index = 0;
-    while let Some((run, taken)) = read(rest) {
-        if index + run.length > REGISTERS {
-            return Err(CorruptHll);
+    while let Some(&first) = rest.next() {
+        let run = RegisterRun::of(first, || rest.next());
+        if run.value == 0 {
+            index += run.length;
+            continue;
         }
-        visit(run.value, index..index + run.length);
-        index += run.length;
-        rest = rest.get(taken..).unwrap_or_default();
+
+        // With this exit the compiler leaves the loop plain. Most runs have one register.
+        for _ in 0..run.length {
+            if index >= REGISTERS {
+                return Err(CorruptHll);
+            }
+            visit(index, run.value);
+            index += 1;
+        }
     }
+
     if index == REGISTERS {
         Ok(())
     } else {
