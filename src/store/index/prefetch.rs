@@ -7,9 +7,9 @@
 //! pipeline of 16, this cuts the CPU time of an RPOP from 1.53 to 1.26 µs, and of a SISMEMBER from
 //! 1.79 to 1.30 µs.
 //!
-//! Prefetching holds one lock at a time, and only for one step of one key. A step reads what the
-//! one before has asked for, and asks for the next cache line. That line loads while the shard is
-//! free again, because a prefetch does not delay the release of a lock. Prefetching never waits for
+//! Prefetching holds one lock at a time, and only for one step of the keys in its shard. A step
+//! reads what the one before has asked for, and asks for the next cache line. That line loads while
+//! the shard is free again, because a prefetch does not delay the release of a lock. Prefetching never waits for
 //! a lock: it skips a shard that is taken.
 
 use std::ops::RangeInclusive;
@@ -24,6 +24,7 @@ use crate::keyspace::Keyspace;
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::Handle;
 use crate::value::Value;
+use larder_base::limits::SHARDS_MAX;
 use larder_base::slot::Slot;
 
 /// Keys in a batch, about as many as the cache lines that a core can load at once.
@@ -60,8 +61,6 @@ pub struct PrefetchTarget {
     pub member_hash: u64,
     /// The key's probable entry, once the index was read.
     entry: Handle,
-    /// The last step of the prefetch has asked for another one.
-    has_more: bool,
 }
 
 impl PrefetchTarget {
@@ -79,7 +78,6 @@ impl PrefetchTarget {
         },
         member_hash: 0,
         entry: Handle::NONE,
-        has_more: false,
     };
 
     /// A key of a database.
@@ -141,66 +139,105 @@ impl PrefetchTarget {
 /// The databases of a batch's targets, where their locks are held.
 pub type BatchParts<'a> = [Option<&'a Db>; PREFETCHED_KEYS_MAX];
 
+/// Some targets of a batch, with one bit for each.
+type TargetSet = u16;
+const _: () = assert!(PREFETCHED_KEYS_MAX <= TargetSet::BITS as usize);
+
+/// The targets of [`Keyspace::prefetch_batch`], grouped by their shards.
+struct Batch<'a> {
+    keyspace: &'a Keyspace,
+    targets: &'a mut [PrefetchTarget],
+    by_shard: [TargetSet; SHARDS_MAX],
+}
+
 impl Keyspace {
     /// Prefetches the cache lines that up to [`PREFETCHED_KEYS_MAX`] commands will read.
     pub fn prefetch_batch(&self, targets: &mut [PrefetchTarget], depth: PrefetchDepth) {
-        let len = targets.len().min(PREFETCHED_KEYS_MAX);
-        let targets = &mut targets[..len];
-        let is_cold = |target: &PrefetchTarget| !target.is_hot;
+        let mut batch = Batch::new(self, targets);
+        let cold = batch.group_cold();
 
-        let has_directories = self.prefetch_step(targets, is_cold, |db, target| {
+        let in_directories = batch.step(cold, |db, target| {
             prefetch_log(db, target);
             db.table.index.prefetch_step(target.hashed, 0)
         });
-        if has_directories {
-            self.prefetch_rest(targets, 1..=PATH_STEPS, |db, target, step| {
+        if in_directories != 0 {
+            batch.steps(in_directories, 1..=PATH_STEPS, |db, target, step| {
                 db.table.index.prefetch_step(target.hashed, step)
             });
         }
 
-        self.prefetch_step(targets, is_cold, |db, target| {
+        let found = batch.step(cold, |db, target| {
             prefetch_entry(db, target, db.table.index.bucket_view(target.hashed))
         });
         if depth != PrefetchDepth::Entry {
-            self.prefetch_rest(targets, 0..=VALUE_STEPS_MAX, |db, target, step| {
+            batch.steps(found, 0..=VALUE_STEPS_MAX, |db, target, step| {
                 prefetch_value(db, target, depth, step)
             });
         }
     }
+}
 
-    /// Runs one step for each selected target, under the lock of its shard. The step returns
-    /// whether its target needs another one, and this function whether any does.
+impl<'a> Batch<'a> {
     #[inline(always)]
-    fn prefetch_step(
-        &self,
-        targets: &mut [PrefetchTarget],
-        is_selected: impl Fn(&PrefetchTarget) -> bool,
-        step: impl Fn(&Db, &mut PrefetchTarget) -> bool,
-    ) -> bool {
-        let mut has_more = false;
-        for target in targets.iter_mut().filter(|target| is_selected(target)) {
-            // The exclusive lock takes fewer instructions than the shared one.
-            let shard = self.shards[target.shard].shard.try_write();
-            let db = shard.as_ref().and_then(|own| own.existing_db(target.db));
-            target.has_more = db.is_some_and(|db| step(db, target));
-            has_more |= target.has_more;
+    fn new(keyspace: &'a Keyspace, targets: &'a mut [PrefetchTarget]) -> Self {
+        Self {
+            keyspace,
+            targets,
+            by_shard: [0; _],
         }
-        has_more
+    }
+
+    /// Groups the targets that are not hot, and returns them.
+    #[inline(always)]
+    fn group_cold(&mut self) -> TargetSet {
+        let mut cold = 0;
+        for (number, target) in self.targets.iter().take(PREFETCHED_KEYS_MAX).enumerate() {
+            let bit = TargetSet::from(!target.is_hot) << number;
+            self.by_shard[target.shard % SHARDS_MAX] |= bit;
+            cold |= bit;
+        }
+        cold
+    }
+
+    /// Runs one step for some targets, and takes the lock of each shard once. The step returns
+    /// whether its target needs another one, and this function returns those targets.
+    #[inline(always)]
+    fn step(
+        &mut self,
+        mut selected: TargetSet,
+        step: impl Fn(&Db, &mut PrefetchTarget) -> bool,
+    ) -> TargetSet {
+        let mut unfinished = 0;
+        while selected != 0 {
+            let number = self.targets[selected.trailing_zeros() as usize].shard;
+            let mut group = selected & self.by_shard[number % SHARDS_MAX];
+            selected ^= group;
+
+            // The exclusive lock takes fewer instructions than the shared one.
+            let Some(shard) = self.keyspace.shards[number].shard.try_write() else {
+                continue;
+            };
+            while group != 0 {
+                let position = group.trailing_zeros();
+                group &= group - 1;
+                let target = &mut self.targets[position as usize];
+                let db = shard.existing_db(target.db);
+                unfinished |= TargetSet::from(db.is_some_and(|db| step(db, target))) << position;
+            }
+        }
+        unfinished
     }
 
     /// Runs the steps with these numbers, for each target as long as it asks for more.
     #[inline(never)]
-    fn prefetch_rest(
-        &self,
-        targets: &mut [PrefetchTarget],
+    fn steps(
+        &mut self,
+        mut selected: TargetSet,
         numbers: RangeInclusive<usize>,
         step: impl Fn(&Db, &PrefetchTarget, usize) -> bool,
     ) {
-        let has_more = |target: &PrefetchTarget| target.has_more;
         for number in numbers {
-            if !self.prefetch_step(targets, has_more, |db, target| step(db, target, number)) {
-                break;
-            }
+            selected = self.step(selected, |db, target| step(db, target, number));
         }
     }
 }
@@ -289,7 +326,7 @@ fn probable_object(db: &Db, target: &PrefetchTarget) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
-    use super::{PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget};
+    use super::{Batch, PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget};
     use crate::db::ExpiryUpdate;
     use crate::keyspace::Keyspace;
     use crate::replication::tests::{START_MS, keyspace, set};
@@ -313,17 +350,17 @@ mod tests {
     fn a_step_holds_only_the_lock_of_its_own_shard() {
         let keyspace = keyspace(3, Policy::AllkeysLru, 1);
         let mut targets = targets_in(&keyspace);
-        let has_run = keyspace.prefetch_step(
-            &mut targets,
-            |_| true,
-            |_, target| {
-                for shard in 0..keyspace.shards() {
-                    assert_eq!(keyspace.try_lock(shard).is_none(), shard == target.shard);
-                }
-                true
-            },
-        );
-        assert!(has_run);
+        let mut batch = Batch::new(&keyspace, &mut targets);
+        let all = batch.group_cold();
+
+        let has_run = batch.step(all, |_, target| {
+            for shard in 0..keyspace.shards() {
+                assert_eq!(keyspace.try_lock(shard).is_none(), shard == target.shard);
+            }
+            true
+        });
+
+        assert_eq!(has_run.count_ones() as usize, PREFETCHED_KEYS_MAX);
     }
 
     #[test]
