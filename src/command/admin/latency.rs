@@ -107,20 +107,16 @@ const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
 }
 
 /// Adds a command to the latency monitor if it took at least `latency-monitor-threshold`.
-#[inline]
+#[cold]
 pub(crate) fn record(cx: &mut Cx<'_>, entry: &Command, took_ns: u64) {
     let threshold_ms = cx.worker.config().latency_monitor_threshold;
-    if threshold_ms != 0 {
-        let event = if entry.spec.has(FAST) {
-            "fast-command"
-        } else {
-            "command"
-        };
-        cx.hub
-            .stats
-            .latency
-            .record(event, threshold_ms, took_ns, cx.unix_time());
-    }
+    let event = if entry.spec.has(FAST) {
+        "fast-command"
+    } else {
+        "command"
+    };
+    let monitor = &cx.hub.stats.latency;
+    monitor.record(event, threshold_ms, took_ns, cx.unix_time());
 }
 
 fn latest(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {

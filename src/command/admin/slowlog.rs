@@ -117,7 +117,7 @@ fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 
 /// Adds a command to the slow log if it took at least `slowlog-log-slower-than`.
 #[inline]
-pub(crate) fn record(cx: &mut Cx<'_>, entry: &Command, args: Args<'_>, took_ns: u64) {
+pub(crate) fn record(cx: &mut Cx<'_>, entry: &Command, args: &Args<'_>, took_ns: u64) {
     // A negative time, which turns the log off, becomes one that no command reaches.
     let slower_than_ns = cx
         .worker
@@ -128,7 +128,7 @@ pub(crate) fn record(cx: &mut Cx<'_>, entry: &Command, args: Args<'_>, took_ns: 
     if took_ns < slower_than_ns || entry.spec.has(SKIP_SLOWLOG) {
         return;
     }
-    push(cx, entry, args, took_ns / 1000);
+    push(cx, entry, *args, took_ns / 1000);
 }
 
 #[cold]

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::core::database::Data;
-use crate::core::registry::{Command, LastCommand};
+use crate::core::registry::{Command, RecentCommands};
 use crate::core::session::Session;
 
 use crate::core::wait::blocked::PendingWait;
@@ -84,10 +84,7 @@ pub struct WorkerState {
     pub routing: ViewReader,
     pub rng: Rng,
     pub sampler: Sampler,
-    /// Cache for the lookup of the next request's command.
-    pub last_command: LastCommand,
-    /// The same for the commands of scripts.
-    pub last_script_command: LastCommand,
+    pub recent_commands: RecentCommands,
     /// Unix ms. All commands of a batch see the same time.
     pub now_ms: u64,
     pub is_cluster_member: bool,
@@ -167,8 +164,7 @@ impl WorkerLocal {
             routing: ViewReader::default(),
             rng: Rng::from_entropy(),
             sampler: Sampler::default(),
-            last_command: LastCommand::default(),
-            last_script_command: LastCommand::default(),
+            recent_commands: RecentCommands::default(),
             now_ms: clock.wall_ms(),
             is_cluster_member: hub.cluster.is_enabled(),
             is_restricted: false,
@@ -352,6 +348,12 @@ pub struct Cx<'a> {
 }
 
 impl Cx<'_> {
+    /// Whether a drop would find no lock to release and no memory to free.
+    #[inline(always)]
+    pub(crate) fn owns_nothing(&self) -> bool {
+        self.pending_wait.is_none() && self.data.owns_nothing()
+    }
+
     /// [`Self::now_ms`] with the type of its clock.
     #[inline]
     pub fn unix_time(&self) -> UnixTime {

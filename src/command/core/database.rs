@@ -174,6 +174,12 @@ impl<'a> Data<'a> {
         !self.locked.is_empty()
     }
 
+    /// Whether it holds neither locks nor allocations.
+    #[inline(always)]
+    pub(crate) fn owns_nothing(&self) -> bool {
+        self.locked.is_empty() && self.events.capacity() == 0
+    }
+
     pub(crate) fn reserved_shards(&self) -> ShardSet {
         self.reserved_shards
     }

@@ -48,7 +48,7 @@ impl ShardLock<'_> {
 pub(crate) struct LockedShards<'a> {
     only: Option<ShardLock<'a>>,
     /// In the ascending order of their shards, which is also the order of locking. So two commands
-    /// cannot deadlock.
+    /// cannot deadlock. An empty list has no allocation.
     list: Vec<ShardLock<'a>>,
     /// The probable position of a shard's lock in the list, by the remainder of the shard's number.
     positions: [u8; POSITIONS_MAX],

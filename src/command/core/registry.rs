@@ -9,7 +9,6 @@ use std::sync::OnceLock;
 
 use crate::core::context::Cx;
 use crate::core::spec::{Handler, Spec};
-use larder_base::text::same_bytes;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 
@@ -162,57 +161,56 @@ impl CommandTable {
     }
 }
 
-/// The last request's command. Pipelines repeat commands, and comparing the name costs a fifth of a
-/// lookup.
-#[derive(Default)]
-pub struct LastCommand {
-    name: [u8; NAME_MAX],
-    length: usize,
-    /// The number of arguments, which the command accepts.
-    arg_count: usize,
-    command: Option<&'static Command>,
+/// The commands of recent requests, by their names as typed and their numbers of arguments. Clients
+/// repeat few commands, and finding one here takes a third of a lookup in the table.
+pub struct RecentCommands([(PackedName, Option<&'static Command>); 1 << RECENT_BITS]);
+
+const RECENT_BITS: u32 = 6;
+
+impl Default for RecentCommands {
+    fn default() -> Self {
+        Self([(FREE, None); _])
+    }
 }
 
-impl LastCommand {
+impl RecentCommands {
+    /// The command of a request, if one like it was [resolved](Self::resolve) recently.
+    #[inline(always)]
+    pub fn find(&self, args: &Args<'_>) -> Option<&'static Command> {
+        let name = PackedName::as_typed(args.len() as u64, &args[0])?;
+        let (known, command) = &self.0[name.recent_place()];
+        command.filter(|_| known.equals(&name))
+    }
+
     /// As [`CommandTable::resolve`], in the table of a running server.
     ///
     /// # Errors
     /// As [`CommandTable::resolve`].
     #[inline(always)]
     pub fn resolve(&mut self, args: &Args<'_>) -> Result<&'static Command, Error> {
-        match self.command {
-            Some(command)
-                if self.arg_count == args.len()
-                    && same_bytes(&self.name[..self.length], &args[0]) =>
-            {
-                Ok(command)
-            }
-            _ => self.look_up(*args),
-        }
+        self.find(args).map_or_else(|| self.look_up(*args), Ok)
     }
 
     fn look_up(&mut self, args: Args<'_>) -> Result<&'static Command, Error> {
         let command = table().resolve(args)?;
-        let name = args.get(0).unwrap_or_default();
         // A container's subcommand depends on the next argument, so it is not cached.
-        if let Some(place) = self.name.get_mut(..name.len())
-            && command.parent.is_none()
+        if command.parent.is_none()
             && command.spec.subcommands.is_empty()
+            && let Some(name) = PackedName::as_typed(args.len() as u64, &args[0])
         {
-            place.copy_from_slice(name);
-            self.length = name.len();
-            self.arg_count = args.len();
-            self.command = Some(command);
+            self.0[name.recent_place()] = (name, Some(command));
         }
         Ok(command)
     }
 }
 
+/// 2^64 divided by the golden ratio, which spreads a word over the high bits of a product.
+const ODD: u64 = 0x9E37_79B9_7F4A_7C15;
 const TOP_LEVEL: u64 = u64::MAX;
 
-/// A lower-case name in three words, with its scope: [`TOP_LEVEL`], or the container's ID. Packed
-/// names are equal exactly if scope and name are.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// A name in three words, with its scope. In the index, that is [`TOP_LEVEL`] or the container's
+/// ID. Packed names are equal exactly if scope and name are.
+#[derive(Clone, Copy)]
 struct PackedName {
     words: [u64; 3],
     /// Scope and length of the name; 0 marks an empty slot of the index.
@@ -225,9 +223,17 @@ const FREE: PackedName = PackedName {
 };
 
 impl PackedName {
+    /// As [`Self::as_typed`], in lower case.
+    fn new(scope: u64, name: &[u8]) -> Option<Self> {
+        let mut packed = Self::as_typed(scope, name)?;
+        packed.words = packed.words.map(lower);
+        Some(packed)
+    }
+
     /// Returns `None` for names that no command can have: empty ones, and those longer than
     /// [`NAME_MAX`].
-    fn new(scope: u64, name: &[u8]) -> Option<Self> {
+    #[inline(always)]
+    fn as_typed(scope: u64, name: &[u8]) -> Option<Self> {
         let words = match name.len() {
             1..=3 => [
                 u64::from(name[0])
@@ -251,13 +257,25 @@ impl PackedName {
             _ => return None,
         };
         Some(Self {
-            words: words.map(lower),
+            words,
             tag: scope << 8 | name.len() as u64,
         })
     }
 
+    /// A derived comparison would take the words through memory, and wait for them there.
+    #[inline(always)]
+    fn equals(&self, other: &Self) -> bool {
+        let [first, second, third] = [0, 1, 2].map(|at| self.words[at] ^ other.words[at]);
+        first | second | third | (self.tag ^ other.tag) == 0
+    }
+
+    /// The place of the name among the [`RecentCommands`].
+    #[inline(always)]
+    fn recent_place(&self) -> usize {
+        ((self.words[0] ^ self.tag).wrapping_mul(ODD) >> (u64::BITS - RECENT_BITS)) as usize
+    }
+
     fn hash(&self) -> u64 {
-        const ODD: u64 = 0x9E37_79B9_7F4A_7C15;
         let mixed = self.words[0]
             ^ self.words[1].rotate_left(23)
             ^ self.words[2].rotate_left(41)
@@ -320,7 +338,7 @@ impl NameIndex {
         let mut at = key.hash() as usize & mask;
         loop {
             let held = &self.slots[at].0;
-            if held == key {
+            if held.equals(key) {
                 return (at, true);
             }
             if held.tag == 0 {

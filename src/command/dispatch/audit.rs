@@ -23,21 +23,15 @@ enum Stage {
     Failed,
 }
 
-/// Logs a command that has run, if the audit log covers it.
-#[inline]
+/// Logs a command that the audit log covers, after it has run.
+#[cold]
 pub(crate) fn record(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_failed: bool) {
-    if command.spec.audit != AuditRule::Never {
-        write(
-            cx,
-            command,
-            args,
-            if has_failed {
-                Stage::Failed
-            } else {
-                Stage::Ran
-            },
-        );
-    }
+    let stage = if has_failed {
+        Stage::Failed
+    } else {
+        Stage::Ran
+    };
+    write(cx, command, args, stage);
 }
 
 /// Logs a command that waits for its purge, proposal or shutdown, once. These take effect also if

@@ -10,6 +10,7 @@ use crate::core::context::WorkerLocal;
 use crate::core::registry::Command;
 use crate::core::session::{RunMode, Session};
 use crate::core::wait::blocked::TimeoutReply;
+use crate::dispatch::path::Path;
 use crate::dispatch::run::{AdmittedRequest, CommandOutcome, run};
 use larder_base::slot::Slot;
 use larder_hub::Hub;
@@ -120,6 +121,7 @@ pub fn rerun(worker: &mut WorkerLocal, parked: &mut ParkedCommand) -> CommandOut
     }
     let args = args.as_args();
     let request = AdmittedRequest {
+        path: Path::General,
         command,
         args: &args,
         slot: *slot,

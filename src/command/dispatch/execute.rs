@@ -15,6 +15,7 @@ use crate::core::session::{Closing, ReplyMode, Session};
 use crate::core::spec::flags::DENYOOM;
 use crate::core::spec::handling::MultiRule;
 use crate::data::growth;
+use crate::dispatch::path::Path;
 use crate::dispatch::route::{self, AdmitError};
 use crate::dispatch::run::{AdmittedRequest, run};
 use crate::dispatch::{blocking, checks};
@@ -36,7 +37,7 @@ pub fn execute(
     reply: &mut Reply,
     args: Args<'_>,
 ) -> CommandOutcome {
-    execute_inline(worker, session, reply, &args)
+    execute_inline(worker, session, reply, Path::General, &args)
 }
 
 /// As [`execute`], without a call; for the loop over a connection's requests. On this path the
@@ -46,11 +47,13 @@ pub fn execute_inline(
     worker: &mut WorkerLocal,
     session: &mut Session,
     reply: &mut Reply,
+    path: Path,
     args: &Args<'_>,
 ) -> CommandOutcome {
-    let suppressed_from =
-        (session.reply_mode != ReplyMode::On).then(|| begin_suppression(session, reply));
-    let outcome = dispatch(worker, session, reply, args);
+    let suppressed_from = path
+        .meets(|| session.reply_mode != ReplyMode::On)
+        .then(|| begin_suppression(session, reply));
+    let outcome = dispatch(worker, session, reply, path, args);
     if let Some(mark) = suppressed_from.filter(|_| outcome == CommandOutcome::Done) {
         end_suppression(session, reply, mark);
     }
@@ -58,7 +61,7 @@ pub fn execute_inline(
     if !matches!(outcome, CommandOutcome::Retry(_)) {
         session.end_request();
     }
-    if session.caching.has_override {
+    if path.meets(|| session.caching.has_override) {
         end_caching_override(session, *args, outcome);
     }
     outcome
@@ -158,9 +161,14 @@ fn dispatch(
     worker: &mut WorkerLocal,
     session: &mut Session,
     reply: &mut Reply,
+    path: Path,
     args: &Args<'_>,
 ) -> CommandOutcome {
-    let command = match worker.state.last_command.resolve(args) {
+    let resolved = match path {
+        Path::Fast(command) => Ok(command),
+        Path::General => worker.state.recent_commands.resolve(args),
+    };
+    let command = match resolved {
         Ok(command) => command,
         // A known command with a wrong number of arguments counts as rejected.
         Err(error) => {
@@ -176,7 +184,7 @@ fn dispatch(
         }
     };
 
-    let slot = match checks::check(worker, session, command, args) {
+    let slot = match checks::check(worker, session, path, command, args) {
         Ok(slot) => slot,
         Err(AdmitError::Wait(wait)) => return CommandOutcome::Retry(RetryReason::Wait(wait)),
         Err(AdmitError::Remote(slot)) => return CommandOutcome::Remote(slot),
@@ -186,7 +194,7 @@ fn dispatch(
         }
     };
 
-    if session.transaction.is_some() && command.spec.multi == MultiRule::Queue {
+    if path.meets(|| session.transaction.is_some()) && command.spec.multi == MultiRule::Queue {
         match queue(worker, session, command, *args) {
             Ok(()) => reply.simple("QUEUED"),
             Err(error) => reject(worker, session, reply, Some(command), *args, error),
@@ -199,6 +207,7 @@ fn dispatch(
         session,
         reply,
         AdmittedRequest {
+            path,
             command,
             args,
             slot,

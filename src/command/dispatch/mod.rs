@@ -1,6 +1,7 @@
 //! The path of a request from its arguments to its reply.
 //!
 //! - `execute`: the entry point.
+//! - `path`: the tests that a batch makes once for its requests.
 //! - `checks`: authentication, memory, busy scripts and other checks before execution.
 //! - `restrictions`: checks while a snapshot is loaded or saved, and on a replica of Redis.
 //! - `missing_database`: checks if the configuration asks for more databases than the server has.
@@ -25,6 +26,7 @@ pub mod execute;
 pub(crate) mod invalidation;
 pub(crate) mod locks;
 pub(crate) mod missing_database;
+pub mod path;
 pub mod prefetch;
 pub mod redact;
 pub(crate) mod restrictions;

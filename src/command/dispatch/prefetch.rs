@@ -11,6 +11,7 @@ use crate::core::hot_keys::HotKeys;
 use larder_base::slot::Slot;
 use larder_resp::args::Args;
 use larder_store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget};
+use larder_store::key::ShardMap;
 use larder_store::keyspace::Keyspace;
 use larder_store::value::hash_table::element_hash;
 
@@ -29,6 +30,33 @@ pub enum Access {
     ScriptKey,
     /// The command prefetches its keys itself.
     SeveralKeys,
+}
+
+impl Access {
+    /// The probable key of a request, which `hash` turns into a target.
+    #[inline(always)]
+    fn target(self, args: Args<'_>, hash: impl Fn(&[u8]) -> PrefetchTarget) -> PrefetchTarget {
+        let position = match self {
+            Self::Key(_) => 1,
+            Self::ScriptKey => 3,
+            Self::SeveralKeys => usize::MAX,
+        };
+        let Some(key) = args.get(position) else {
+            return PrefetchTarget::NONE;
+        };
+
+        let mut target = hash(key);
+        if self == Self::Key(PrefetchDepth::Member) {
+            target.member_hash = element_hash(args.get(MEMBER_AT).unwrap_or_default());
+        }
+        target
+    }
+}
+
+#[inline(always)]
+fn hash(map: &ShardMap, hot_keys: &HotKeys, db: usize, bytes: &[u8]) -> PrefetchTarget {
+    let key = map.key_inline(bytes);
+    PrefetchTarget::new(db, &key, hot_keys.contains(key.hashed.hash))
 }
 
 /// The prefetched keys of a worker.
@@ -73,25 +101,13 @@ impl Lookahead {
     /// Hashes the probable key of a request.
     #[inline(always)]
     pub fn target(&self, keyspace: &Keyspace, db: usize, args: Args<'_>) -> PrefetchTarget {
-        let key = match self.access {
-            Access::Key(_) => args.get(1),
-            Access::ScriptKey => args.get(3),
-            Access::SeveralKeys => None,
-        };
-        let Some(key) = key else {
-            return PrefetchTarget::NONE;
-        };
-        let mut target = self.hash(keyspace, db, key);
-        if self.access == Access::Key(PrefetchDepth::Member) {
-            target.member_hash = element_hash(args.get(MEMBER_AT).unwrap_or_default());
-        }
-        target
+        self.access
+            .target(args, |bytes| self.hash(keyspace, db, bytes))
     }
 
     #[inline(always)]
     fn hash(&self, keyspace: &Keyspace, db: usize, bytes: &[u8]) -> PrefetchTarget {
-        let key = keyspace.map_of(db).key_inline(bytes);
-        PrefetchTarget::new(db, &key, self.hot_keys.contains(key.hashed.hash))
+        hash(keyspace.map_of(db), &self.hot_keys, db, bytes)
     }
 
     /// The data beyond the entries that the next requests probably read.
@@ -111,9 +127,12 @@ impl Lookahead {
         requests: impl Iterator<Item = Args<'a>>,
     ) {
         self.clear();
-        for args in requests {
-            self.request_keys.push(self.target(keyspace, db, args));
-        }
+        let access = self.access;
+        let map = keyspace.map_of(db);
+        let hash = |bytes: &[u8]| hash(map, &self.hot_keys, db, bytes);
+        self.request_keys
+            .extend(requests.map(|args| access.target(args, hash)));
+
         let depth = self.depth();
         keyspace.prefetch_batch(&mut self.request_keys, depth);
     }

@@ -1,6 +1,7 @@
 //! Runs a command that has passed all checks: locks, handler, statistics. EXEC and scripts run
 //! their commands here, too.
 
+use std::mem;
 use std::sync::atomic::Ordering;
 
 use crate::admin::{latency, monitor, slowlog};
@@ -10,8 +11,9 @@ use crate::core::database::Data;
 use crate::core::registry::{self, Command};
 use crate::core::session::{RunMode, Session};
 use crate::core::spec::flags::{ADMIN, READONLY, SKIP_MONITOR, WRITE};
-use crate::core::spec::handling::MultiRule;
+use crate::core::spec::handling::{AuditRule, MultiRule};
 use crate::data::growth;
+use crate::dispatch::path::Path;
 use crate::dispatch::{audit, block_client, invalidation, locks, route};
 use larder_base::slot::Slot;
 use larder_base::wait::RetryReason;
@@ -44,6 +46,7 @@ pub enum CommandOutcome {
 /// A request that has passed all checks.
 #[derive(Clone, Copy)]
 pub struct AdmittedRequest<'a> {
+    pub path: Path,
     pub command: &'static Command,
     pub args: &'a Args<'a>,
     pub slot: Option<Slot>,
@@ -58,6 +61,7 @@ pub fn run(
     request: AdmittedRequest<'_>,
 ) -> CommandOutcome {
     let AdmittedRequest {
+        path,
         command,
         args,
         slot,
@@ -85,24 +89,24 @@ pub fn run(
     };
 
     // Sets flags and locks in place, because moving the data is slow.
-    restrict_expiry(&mut cx);
+    restrict_expiry(&mut cx, path);
     cx.data.rules = rules.current(&cx.hub.rules);
     cx.data.event_classes = cx.hub.keyspace_events.enabled_classes();
 
     locks::lock(&mut cx, lookahead, args);
     // EXEC locks its shards itself, and then checks ownership.
-    let admitted = if command.spec.multi == MultiRule::Exec {
+    let admitted = if path.meets(|| command.spec.multi == MultiRule::Exec) {
         Ok(())
     } else {
-        let changes_all = locks::changes_all_keys(&cx);
+        let changes_all = path.meets(|| locks::changes_all_keys(&cx));
         locks::recheck_ownership(&mut cx, changes_all)
     };
 
     let start = cx.reply.mark();
     cx.reply
-        .set_is_read(command.spec.has(READONLY) && command.spec.script.is_none());
+        .set_is_read(command.spec.has(READONLY) && !path.meets(|| command.spec.script.is_some()));
     let mut result = match admitted {
-        Ok(()) => call(&mut cx, command, args),
+        Ok(()) => call(&mut cx, path, command, args),
         Err(error) => Err(error),
     };
     if cx.reply.is_truncated() {
@@ -111,8 +115,8 @@ pub fn run(
     cx.reply.set_is_read(false);
 
     // Another key has a wrong type, but none has data, so the client stays blocked.
-    let is_wrong_type =
-        cx.session.run_mode == RunMode::Rerun && matches!(result, Err(Error::WrongType));
+    let is_wrong_type = path.meets(|| cx.session.run_mode == RunMode::Rerun)
+        && matches!(result, Err(Error::WrongType));
     let stays_blocked = is_wrong_type && !block_client::has_awaited_type(&mut cx, *args);
 
     locks::unlock(&mut cx);
@@ -153,9 +157,14 @@ pub fn run(
     if let Err(error) = &result {
         route::write_error(cx.hub, cx.session, cx.reply, error);
     }
-    finish(&mut cx, command, args, started_ns, result.is_err());
+    finish(&mut cx, path, command, args, started_ns, result.is_err());
     if cx.hub.tracking.any() {
         invalidation::send_invalidations(&mut cx, true);
+    }
+
+    // The drop would take 58 instructions to find that out.
+    if cx.owns_nothing() {
+        mem::forget(cx);
     }
     CommandOutcome::Done
 }
@@ -189,26 +198,35 @@ fn record_key_stats(stats: &WorkerStats, hits: u64, misses: u64, changed: u64) {
 /// Runs a command of a transaction or script, under the locks of the caller.
 pub(crate) fn run_queued(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) {
     let started_ns = cx.worker.last_end_ns;
-    let outer = std::mem::replace(&mut cx.command, command);
+    let outer = mem::replace(&mut cx.command, command);
     cx.data.db = cx.session.db;
     cx.data.keeps_expired = false;
-    restrict_expiry(cx);
+    restrict_expiry(cx, Path::General);
     let events_before = cx.data.events.len();
-    let result = growth::check_queued(cx, command, args).and_then(|()| call(cx, command, &args));
+    let result = growth::check_queued(cx, command, args)
+        .and_then(|()| call(cx, Path::General, command, &args));
     growth::measure_queued(cx, command);
     cx.data.insert_store_events(events_before);
     if let Err(error) = &result {
         cx.reply.error(error);
     }
-    finish(cx, command, &args, started_ns, result.is_err());
+    finish(
+        cx,
+        Path::General,
+        command,
+        &args,
+        started_ns,
+        result.is_err(),
+    );
     cx.command = outer;
 }
 
 /// Keeps a read from removing expired entries, if CLIENT PAUSE forbids changes or an import may
 /// still need them. A write replaces such an entry. The commands of the import itself find it.
-#[inline]
-fn restrict_expiry(cx: &mut Cx<'_>) {
-    let is_importing = cx.worker.is_restricted && cx.hub.persistence.has(Restriction::Importing);
+#[inline(always)]
+fn restrict_expiry(cx: &mut Cx<'_>, path: Path) {
+    let is_importing =
+        path.meets(|| cx.worker.is_restricted) && cx.hub.persistence.has(Restriction::Importing);
     if is_importing || cx.hub.clients.paused(cx.unix_time()).is_some() {
         cx.data.keeps_expired = !cx.command.spec.has(WRITE);
         if cx.session.client.has(flag::IMPORT_SOURCE) {
@@ -218,24 +236,34 @@ fn restrict_expiry(cx: &mut Cx<'_>) {
 }
 
 #[inline(always)]
-fn call(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
+fn call(
+    cx: &mut Cx<'_>,
+    path: Path,
+    command: &'static Command,
+    args: &Args<'_>,
+) -> Result<(), Error> {
     if cx.worker.sampler.count_request() {
         return call_sampled(cx, command, args);
     }
-    call_handler(cx, command, args)
+    call_handler(cx, path, command, args)
 }
 
 #[cold]
 fn call_sampled(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
     let sample = sample::begin(cx, command.spec, *args);
     cx.data.set_sample(sample);
-    let result = call_handler(cx, command, args);
+    let result = call_handler(cx, Path::General, command, args);
     cx.data.set_sample(None);
     result
 }
 
 #[inline(always)]
-fn call_handler(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
+fn call_handler(
+    cx: &mut Cx<'_>,
+    path: Path,
+    command: &'static Command,
+    args: &Args<'_>,
+) -> Result<(), Error> {
     let result = if command.spec.has(WRITE) && cx.data.rules.is_some() {
         rule_effects::call_handler(cx, command, *args)
     } else {
@@ -244,7 +272,7 @@ fn call_handler(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> 
     if command.spec.has(WRITE) && result.is_ok() {
         sample::simulate_write(cx, command.spec, args);
     }
-    locks::record_effects(cx, command, args, &result);
+    locks::record_effects(cx, path, command, args, &result);
     result
 }
 
@@ -298,13 +326,16 @@ fn feed_existing_monitors(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
 #[inline(always)]
 fn finish(
     cx: &mut Cx<'_>,
+    path: Path,
     command: &'static Command,
     args: &Args<'_>,
     started_ns: u64,
     has_failed: bool,
 ) {
     feed_monitors(cx, command, args);
-    audit::record(cx, command, *args, has_failed);
+    if path.meets(|| command.spec.audit != AuditRule::Never) {
+        audit::record(cx, command, *args, has_failed);
+    }
 
     // The end of this command is the start of the next, which saves a reading of the clock.
     let ended_ns = cx.worker.clock.mono_ns();
@@ -324,6 +355,8 @@ fn finish(
         .last_command
         .store(command.id as u32, Ordering::Relaxed);
 
-    slowlog::record(cx, command, *args, took_ns);
-    latency::record(cx, command, took_ns);
+    slowlog::record(cx, command, args, took_ns);
+    if path.meets(|| cx.worker.config().latency_monitor_threshold != 0) {
+        latency::record(cx, command, took_ns);
+    }
 }

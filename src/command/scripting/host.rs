@@ -156,7 +156,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
 
     fn run(&mut self, args: Args<'_>) -> Result<(), run_control::ScriptStopReason> {
         // A wrong number of arguments has another error in a script, which `check` returns.
-        let resolved = self.cx.worker.last_script_command.resolve(&args);
+        let resolved = self.cx.worker.recent_commands.resolve(&args);
         let Ok(command) = resolved.or_else(|_| registry::table().resolve_name(args)) else {
             self.refuse(None, &UNKNOWN);
             return Ok(());

@@ -147,7 +147,7 @@ pub(crate) fn plan(
     args: Args<'_>,
     slot: Option<Slot>,
 ) -> Result<GatewayPlan, Error> {
-    let command = worker.last_command.resolve(&args)?;
+    let command = worker.recent_commands.resolve(&args)?;
     if command.spec.multi == MultiRule::Exec {
         return plan_exec(view, session, slot);
     }

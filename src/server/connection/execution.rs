@@ -16,6 +16,7 @@ use larder_command::cluster::gateway::handle_message;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::{Closing, Session};
 use larder_command::dispatch::execute::{CommandOutcome, execute_inline, paused_by, refuse};
+use larder_command::dispatch::path::{self, Path};
 use larder_gateway::GatewayContext;
 use larder_hub::clients::flag;
 use larder_hub::security::audit::AuditEvent;
@@ -146,6 +147,7 @@ impl Connection {
         let mut rest = input;
         // The numbers of the scanned requests that have not run yet.
         let mut ahead = 0..0;
+        let mut is_plain = !needs_ticket && self.is_plain(worker);
         while !rest.is_empty()
             && budget.requests > 0
             && self.movable.state == ConnectionState::Open
@@ -175,7 +177,18 @@ impl Connection {
                 },
             };
 
-            match self.execute_one(&rest[..length], args, needs_ticket, worker, reply) {
+            let request = &rest[..length];
+            let attempt = if is_plain
+                && let Some(args) = &args
+                && let Some(path) = Path::fast(&worker.state, args)
+            {
+                self.execute_one(path, request, args, false, worker, reply)
+            } else {
+                let attempt = self.execute_general(request, args, needs_ticket, worker, reply);
+                is_plain = !needs_ticket && self.is_plain(worker);
+                attempt
+            };
+            match attempt {
                 Attempt::Consumed => {}
                 Attempt::Waits => break,
                 Attempt::Yields => {
@@ -288,9 +301,15 @@ impl Connection {
         }
     }
 
-    /// Executes the request that `input` consists of. Without `args`, the scanner has them.
+    /// Whether plain commands may take the [fast path](path).
     #[inline]
-    fn execute_one(
+    fn is_plain(&self, worker: &WorkerLocal) -> bool {
+        self.pipeline.is_none() && path::is_plain(&worker.state, &self.movable.session)
+    }
+
+    /// As [`Self::execute_one`], on the general path. Without `args`, the scanner has them.
+    #[inline(never)]
+    fn execute_general(
         &mut self,
         input: &[u8],
         args: Option<Args<'_>>,
@@ -298,18 +317,38 @@ impl Connection {
         worker: &mut WorkerLocal,
         reply: &mut Reply,
     ) -> Attempt {
-        let args = args.unwrap_or_else(|| self.movable.scanner.args(input));
-        // A web page can make a browser send HTTP to this port, with commands in the body.
-        if input[0] != b'*' && is_http(args) {
-            self.refuse_http();
-            return Attempt::Waits;
+        if let Some(args) = &args {
+            return self.execute_one(Path::General, input, args, needs_ticket, worker, reply);
         }
 
+        let scanner = mem::take(&mut self.movable.scanner);
+        let args = scanner.args(input);
+        // A web page can make a browser send HTTP to this port, with commands in the body.
+        let attempt = if input[0] != b'*' && is_http(args) {
+            self.refuse_http();
+            Attempt::Waits
+        } else {
+            self.execute_general(input, Some(args), needs_ticket, worker, reply)
+        };
+        self.movable.scanner = scanner;
+        attempt
+    }
+
+    /// Executes the request that `input` consists of.
+    #[inline(always)]
+    fn execute_one(
+        &mut self,
+        path: Path,
+        input: &[u8],
+        args: &Args<'_>,
+        needs_ticket: bool,
+        worker: &mut WorkerLocal,
+        reply: &mut Reply,
+    ) -> Attempt {
         // At a gateway, a request may have to wait for earlier ones that were forwarded.
-        if self
-            .pipeline
-            .as_mut()
-            .is_some_and(|pipeline| pipeline.must_wait(&self.movable.session))
+        if path.meets(|| self.pipeline.is_some())
+            && let Some(pipeline) = &mut self.pipeline
+            && pipeline.must_wait(&self.movable.session)
         {
             return Attempt::Waits;
         }
@@ -318,7 +357,7 @@ impl Connection {
         // buffer.
         if let Some((_, deadline)) = worker.hub.clients.paused(worker.state.unix_time())
             && self.movable.session.authenticated
-            && paused_by(worker, &self.movable.session, args).is_some()
+            && paused_by(worker, &self.movable.session, *args).is_some()
         {
             let left_ms = left_ms(worker.state.now_ms, deadline.as_millis());
             return self.prepare_retry(RetryReason::Wait(Wait::ClientPause { left_ms }));
@@ -330,51 +369,65 @@ impl Connection {
                 worker,
                 &mut self.movable.session,
                 reply,
-                args,
+                *args,
             )
         {
             return self.end_missed_turn(attempt);
         }
 
-        let link_mark = self
-            .movable
-            .session
-            .link()
-            .is_some()
+        let link_mark = path
+            .meets(|| self.movable.session.link().is_some())
             .then(|| backpressure::begin_link_reply(worker, reply));
         if link_mark.is_some()
-            && handle_message(&worker.hub, &mut self.movable.session, reply, args)
+            && handle_message(&worker.hub, &mut self.movable.session, reply, *args)
         {
             return Attempt::Consumed;
         }
 
-        match (
-            execute_inline(worker, &mut self.movable.session, reply, &args),
-            &mut self.pipeline,
-        ) {
-            (CommandOutcome::Done, None) => backpressure::keep_link_open(reply, link_mark),
-            (CommandOutcome::Blocked, _) => {
-                let args = args.to_owned();
+        let outcome = execute_inline(worker, &mut self.movable.session, reply, path, args);
+        if !matches!(outcome, CommandOutcome::Done) || path.meets(|| self.pipeline.is_some()) {
+            return self.follow_outcome(outcome, input, *args, worker, reply);
+        }
+        backpressure::keep_link_open(reply, link_mark);
+        self.end_request();
+        Attempt::Consumed
+    }
+
+    /// Goes on with a request that has not ended, or that a gateway must keep in order.
+    #[inline(never)]
+    fn follow_outcome(
+        &mut self,
+        outcome: CommandOutcome,
+        input: &[u8],
+        args: Args<'_>,
+        worker: &mut WorkerLocal,
+        reply: &mut Reply,
+    ) -> Attempt {
+        match outcome {
+            CommandOutcome::Done => {
+                if let Some(pipeline) = &mut self.pipeline {
+                    pipeline.record_local(&self.movable.session);
+                }
+            }
+            CommandOutcome::Blocked => {
                 // Only the session knows whether the earlier replies wait for replicas, and it is
                 // about to be parked. So they are held first.
                 self.movable.hold(None, reply);
-                self.block(worker, reply, args);
+                self.block(worker, reply, args.to_owned());
                 return Attempt::Consumed;
             }
-            (CommandOutcome::Offload, _) => {
-                let args = args.to_owned();
+            CommandOutcome::Offload => {
                 self.movable.hold(None, reply);
-                self.offload(worker, reply, args);
+                self.offload(worker, reply, args.to_owned());
                 return Attempt::Consumed;
             }
-            (CommandOutcome::Done, Some(pipeline)) => pipeline.record_local(&self.movable.session),
-            (CommandOutcome::Remote(slot), pipeline) => {
-                let pipeline =
-                    pipeline.get_or_insert_with(|| new_pipeline(self.waker.as_ref(), &self.guard));
+            CommandOutcome::Remote(slot) => {
+                let pipeline = self
+                    .pipeline
+                    .get_or_insert_with(|| new_pipeline(self.waker.as_ref(), &self.guard));
                 let raw = (input[0] == b'*').then_some(input);
-                let pool = &self.guard.context.upstreams;
                 let mut context = GatewayContext {
-                    upstreams: pool,
+                    upstreams: &self.guard.context.upstreams,
                     worker,
                     session: &mut self.movable.session,
                     view_before_wait: self.waiting.as_ref().map(|waiting| &*waiting.view),
@@ -383,7 +436,7 @@ impl Connection {
                     return Attempt::Waits;
                 }
             }
-            (CommandOutcome::Retry(reason), _) => return self.prepare_retry(reason),
+            CommandOutcome::Retry(reason) => return self.prepare_retry(reason),
         }
 
         self.end_request();

@@ -16,6 +16,7 @@ use crate::core::spec::{CommandGroup, Handler, KeyFinder, LegacyKeys, Spec};
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::Args;
 use larder_resp::reply_schema::Schema;
+use larder_store::index::prefetch::PrefetchDepth;
 
 /// Builder of a [`Spec`]; see [`finish`](Self::finish).
 #[derive(Clone, Copy)]
@@ -80,6 +81,8 @@ impl SpecBuilder {
                 whole_database: false,
                 follows_database: false,
                 keeps_caching: false,
+                is_plain: false,
+                prefetch_depth: PrefetchDepth::Entry,
             },
             group: None,
             exact_categories: false,
@@ -394,6 +397,12 @@ impl SpecBuilder {
         row.multi = multi_rule(&row, self.multi);
         row.gateway = gateway_rule(&row, self.gateway);
         row.audit = audit_rule(&row);
+        row.is_plain = is_plain(&row);
+        row.prefetch_depth = match row.group {
+            CommandGroup::List => PrefetchDepth::ListEnds,
+            CommandGroup::Set => PrefetchDepth::Member,
+            _ => PrefetchDepth::Entry,
+        };
         if row.has(NO_AUTH) {
             row.sentinel = SentinelRule::Discovery;
         }
@@ -401,6 +410,20 @@ impl SpecBuilder {
         check_rules(&row);
         row
     }
+}
+
+const fn is_plain(row: &Spec) -> bool {
+    use CommandGroup::{
+        Bitmap, Generic, Geo, Hash, HyperLogLog, List, Set, SortedSet, Stream, String,
+    };
+    let is_of_data = matches!(
+        row.group,
+        Generic | String | Bitmap | List | Hash | Set | SortedSet | Stream | Geo | HyperLogLog
+    );
+    is_of_data
+        && row.has_keys()
+        && matches!(row.multi, MultiRule::Queue)
+        && matches!(row.audit, AuditRule::Never)
 }
 
 const fn multi_rule(row: &Spec, given: Option<MultiRule>) -> MultiRule {

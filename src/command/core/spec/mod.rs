@@ -64,6 +64,7 @@ use crate::core::spec::key_spec::{KeyFlags, KeySpec, NOT_KEY};
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
+use larder_store::index::prefetch::PrefetchDepth;
 
 /// Runs a command. `args[0]` is the command's name as sent; for a subcommand, `args[1]` is its
 /// name.
@@ -241,6 +242,11 @@ pub struct Spec {
     pub follows_database: bool,
     /// The effect of CLIENT CACHING lasts beyond this container's subcommands.
     pub keeps_caching: bool,
+    /// Works on its keys, and changes neither the session nor a setting. So it may take the
+    /// [fast path](crate::dispatch::path).
+    pub is_plain: bool,
+    /// What the command reads beyond the entry of its key.
+    pub prefetch_depth: PrefetchDepth,
 }
 
 impl Spec {

@@ -12,6 +12,7 @@ use crate::core::session::Session;
 use crate::core::spec::CommandGroup;
 use crate::core::spec::flags::{ALLOW_BUSY, DENYOOM, NO_MULTI};
 use crate::data::{growth, string};
+use crate::dispatch::path::Path;
 use crate::dispatch::route::{self, AdmitError};
 use crate::dispatch::{acks, missing_database, restrictions};
 use larder_base::slot::Slot;
@@ -29,10 +30,11 @@ use larder_resp::error::Error;
 pub(crate) fn check(
     worker: &mut WorkerLocal,
     session: &mut Session,
+    path: Path,
     command: &'static Command,
     args: &Args<'_>,
 ) -> Result<Option<Slot>, AdmitError> {
-    if !acl::check::is_unrestricted(&worker.state, session) {
+    if path.meets(|| !acl::check::is_unrestricted(&worker.state, session)) {
         let name = if session.transaction.is_some() {
             "multi"
         } else {
@@ -47,7 +49,8 @@ pub(crate) fn check(
     }
 
     // These conditions are rare, so one flag stands for all of them.
-    if worker.state.is_restricted {
+    let is_restricted = path.meets(|| worker.state.is_restricted);
+    if is_restricted {
         missing_database::check(&worker.hub, session, command, *args)?;
         restrictions::check(worker, session, command, *args)?;
         joining::check(worker, session, command, *args)?;
@@ -56,13 +59,13 @@ pub(crate) fn check(
 
     let slot = if !worker.state.is_cluster_member {
         None
-    } else if session.via_gateway() {
+    } else if path.meets(|| session.via_gateway()) {
         gateway::admit(worker, session, command, *args)?
     } else {
         route::admit(worker, session, command, *args)?
     };
     if let Some(slot) = slot
-        && worker.state.is_restricted
+        && is_restricted
         && acks::awaits_replica(worker, session, command, *args, slot)
     {
         return Err(hold_write(worker, session, slot));
@@ -73,11 +76,19 @@ pub(crate) fn check(
         check_memory(worker, session, command, *args)?;
     }
 
-    check_subscriber(session, command)?;
-    if worker.hub.scripting.running.any_over_threshold() {
+    if path.meets(|| session.subscriber_only()) {
+        check_subscriber(command)?;
+    }
+    let is_in_transaction = path.meets(|| session.transaction.is_some());
+    let running = &worker.hub.scripting.running;
+    if path
+        .meets(|| running.any_over_threshold() && (is_in_transaction || !command.spec.has_keys()))
+    {
         check_busy_script(worker, session, command)?;
     }
-    check_transaction(session, command)?;
+    if is_in_transaction && command.spec.has(NO_MULTI) {
+        return Err(Error::NotInTransaction.into());
+    }
     Ok(slot)
 }
 
@@ -241,9 +252,6 @@ fn check_busy_script(
     if command.spec.has(ALLOW_BUSY) || is_link {
         return Ok(());
     }
-    if command.spec.has_keys() && session.transaction.is_none() {
-        return Ok(());
-    }
 
     let shard_map = worker.hub.keyspace.map_of(session.db);
     worker
@@ -255,27 +263,14 @@ fn check_busy_script(
 }
 
 /// Rejects commands of RESP2 subscribers, who cannot tell other replies from messages.
-#[inline(always)]
-fn check_subscriber(session: &Session, command: &Command) -> Result<(), Error> {
-    let is_allowed = || command.spec.for_subscribers || command.spec.changes_subscriptions();
-    if !session.subscriber_only() || is_allowed() {
+#[cold]
+fn check_subscriber(command: &Command) -> Result<(), Error> {
+    if command.spec.for_subscribers || command.spec.changes_subscriptions() {
         return Ok(());
     }
-    Err(only_for_subscribers(command))
-}
-
-#[cold]
-fn only_for_subscribers(command: &Command) -> Error {
-    Error::err(format_args!(
+    Err(Error::err(format_args!(
         "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed \
          in this context",
         command.full_name
-    ))
-}
-
-fn check_transaction(session: &Session, command: &Command) -> Result<(), Error> {
-    if session.transaction.is_some() && command.spec.has(NO_MULTI) {
-        return Err(Error::NotInTransaction);
-    }
-    Ok(())
+    )))
 }

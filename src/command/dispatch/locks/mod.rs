@@ -13,9 +13,10 @@ use crate::core::database::Data;
 use crate::core::key_positions;
 use crate::core::registry::Command;
 use crate::core::session::RunMode;
+use crate::core::spec::Spec;
 use crate::core::spec::flags::{NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE};
 use crate::core::spec::handling::{GatewayRule, MultiRule};
-use crate::core::spec::{CommandGroup, Spec};
+use crate::dispatch::path::Path;
 use crate::dispatch::prefetch::{Access, Lookahead};
 use crate::dispatch::route::{self, AdmitError};
 use crate::dispatch::{acks, invalidation};
@@ -25,7 +26,7 @@ use larder_hub::scripting::script_lock::ScriptLockGuard;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_store::index::prefetch::{
-    BatchParts, PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget, prefetch_entries,
+    BatchParts, PREFETCHED_KEYS_MAX, PrefetchTarget, prefetch_entries,
 };
 use larder_store::keyspace::Keyspace;
 use larder_store::shard_set::ShardSet;
@@ -41,7 +42,7 @@ pub(crate) fn lock<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Arg
     let Some(bytes) = args.get(only_key).filter(|_| only_key != 0) else {
         return lock_others(cx, lookahead, args);
     };
-    lookahead.access = Access::Key(prefetch_depth(spec.group));
+    lookahead.access = Access::Key(spec.prefetch_depth);
     let (target, hot_keys) = lookahead.only_key(cx.data.keyspace, cx.data.db, bytes);
     if spec.shares_locks {
         cx.data.hot_keys = Some(hot_keys);
@@ -134,16 +135,6 @@ fn prefetch_keys(data: &Data<'_>, targets: &mut [PrefetchTarget]) {
             *part = data.locked_part(target.shard());
         }
         prefetch_entries(batch, &parts);
-    }
-}
-
-/// Returns what the commands of a group look up, for the requests that follow in a pipeline.
-#[inline]
-fn prefetch_depth(group: CommandGroup) -> PrefetchDepth {
-    match group {
-        CommandGroup::List => PrefetchDepth::ListEnds,
-        CommandGroup::Set => PrefetchDepth::Member,
-        _ => PrefetchDepth::Entry,
     }
 }
 
@@ -255,30 +246,25 @@ fn publish_changes<'a>(cx: &mut Cx<'a>) -> Option<Delivery<'a>> {
 /// left. No effect within a transaction or script.
 pub(crate) fn release(cx: &mut Cx<'_>, args: Args<'_>) {
     if !cx.data.keeps_locks {
-        record_effects(cx, cx.command, &args, &Ok(()));
+        record_effects(cx, Path::General, cx.command, &args, &Ok(()));
         unlock(cx);
     }
 }
 
 /// Records the effects of a command while its shards are locked: keys read by a tracking client,
 /// and writes that replicas must acknowledge.
-#[inline]
+#[inline(always)]
 pub(crate) fn record_effects(
     cx: &mut Cx<'_>,
+    path: Path,
     command: &Command,
     args: &Args<'_>,
     result: &Result<(), Error>,
 ) {
-    remember_reads(cx, command, args);
-    acks::record(cx, command, args, result);
-}
-
-/// Remembers the keys that a tracking client has read.
-#[inline]
-fn remember_reads(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
-    if cx.session.caching.on && command.spec.has(READONLY) && cx.data.has_locks() {
+    if path.meets(|| cx.session.caching.on) && command.spec.has(READONLY) && cx.data.has_locks() {
         invalidation::record_reads(cx, command, *args);
     }
+    acks::record(cx, command, args, result);
 }
 
 /// Checks, under the locks, that this node still serves the slot and that no script has reserved
