@@ -33,6 +33,7 @@ pub mod replication;
 pub mod scripting;
 pub mod security;
 pub mod stats;
+pub mod thresholds;
 pub mod tracking;
 
 use std::sync::Arc;

@@ -8,12 +8,13 @@ use crate::core::context::Cx;
 use crate::core::database::Data;
 use crate::core::spec::key_spec::KeySpec;
 use crate::data::growth;
-use larder_config::Config;
 use larder_hub::pubsub::keyspace_events::{self, EventClass, KeyspaceEvent};
+use larder_hub::thresholds::thresholds;
 use larder_resp::error::Error;
 use larder_store::db::collections::{EditError, EditOutcome, KeyOutcome};
 use larder_store::db::{ExpiryUpdate, PlainHash};
 use larder_store::key::Key;
+use larder_store::value::edit::{Editable, Editor};
 use larder_store::value::{Thresholds, Typed, Value, ValueType};
 
 /// The key of most commands: the first argument. Each command adds its flags.
@@ -89,11 +90,11 @@ impl Cx<'_> {
     /// # Errors
     /// `WRONGTYPE`, or `OOM` if the store has no room for another entry. An error changes nothing.
     #[inline]
-    pub(crate) fn edit<T: Typed, R>(
+    pub(crate) fn edit<T: Editable, R>(
         &mut self,
         key: &Key<'_>,
         create: CreateMissing,
-        edit: impl FnOnce(&mut T, &Thresholds) -> EditOutcome<R>,
+        edit: impl FnOnce(&mut Editor<'_, T>, &Thresholds) -> EditOutcome<R>,
     ) -> Result<Option<(R, KeyOutcome)>, Error> {
         let thresholds = self.thresholds();
         self.data
@@ -113,11 +114,11 @@ impl Data<'_> {
     /// # Errors
     /// As for [`Cx::edit`]. The caller must then truncate the reply.
     #[inline]
-    pub(crate) fn edit<T: Typed, R>(
+    pub(crate) fn edit<T: Editable, R>(
         &mut self,
         key: &Key<'_>,
         create: CreateMissing,
-        edit: impl FnOnce(&mut T) -> EditOutcome<R>,
+        edit: impl FnOnce(&mut Editor<'_, T>) -> EditOutcome<R>,
     ) -> Result<Option<(R, KeyOutcome)>, Error> {
         let now_ms = self.now_ms();
         let keeps_expired = self.keeps_expired;
@@ -254,23 +255,5 @@ impl Data<'_> {
             at..at,
             events.filter(|event| enabled & event.class as u32 != 0),
         ));
-    }
-}
-
-/// The limits of compact encodings in a configuration.
-pub fn thresholds(config: &Config) -> Thresholds {
-    let length = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-    Thresholds {
-        hash_max_listpack_entries: length(config.hash_max_listpack_entries),
-        hash_max_listpack_value: length(config.hash_max_listpack_value),
-        list_max_listpack_size: config.list_max_listpack_size,
-        set_max_intset_entries: length(config.set_max_intset_entries),
-        set_max_listpack_entries: length(config.set_max_listpack_entries),
-        set_max_listpack_value: length(config.set_max_listpack_value),
-        zset_max_listpack_entries: length(config.zset_max_listpack_entries),
-        zset_max_listpack_value: length(config.zset_max_listpack_value),
-        stream_node_max_bytes: length(config.stream_node_max_bytes),
-        stream_node_max_entries: length(config.stream_node_max_entries),
-        hll_sparse_max_bytes: length(config.hll_sparse_max_bytes),
     }
 }

@@ -118,7 +118,9 @@ fn pfadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         Some(found) if encoding(cx, &key, found)? == HllEncoding::Dense => {
             let now_ms = cx.now_ms;
             let db = cx.data.db(&key);
-            match db.edit_in_place(&key, found, now_ms, |bytes| add_dense(bytes, elements)) {
+            match db.edit_in_place(&key, found, now_ms, |string| {
+                hll::add_dense(string, elements.iter())
+            }) {
                 Some(changes) => changes,
                 None => add_copied(cx, &key, Some(found), elements)?,
             }
@@ -131,19 +133,6 @@ fn pfadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     cx.reply.integer(i64::from(changes > 0));
     Ok(())
-}
-
-/// Adds elements to a dense HyperLogLog and returns how many changed it.
-fn add_dense(bytes: &mut [u8], elements: Args<'_>) -> u64 {
-    let mut changes = 0;
-    for element in elements.iter() {
-        let (index, value) = hll::register_for(element);
-        changes += u64::from(hll::raise_dense(bytes, index, value));
-    }
-    if changes > 0 {
-        hll::invalidate(bytes);
-    }
-    changes
 }
 
 /// Adds elements to a copy of the value, or to a new HyperLogLog, and stores it.

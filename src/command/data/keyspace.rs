@@ -329,7 +329,7 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     growth::check(cx, added_bytes)?;
 
     // A large value is copied under the lock of its shard, so that the copy is consistent.
-    let Some(detached) = cx.data.db(&from).copy_out(found) else {
+    let Some(detached) = cx.data.db(&from).copy_for(&from, found, &to) else {
         cx.reply.integer(0);
         return Ok(());
     };

@@ -49,6 +49,8 @@ cluster_counters! {
     migrated_keys;
     /// Bytes sent by migrations and to new replicas.
     migrated_bytes;
+    /// Keys that this replica has asked for as a whole, because a change did not fit its copy.
+    unfit_changes;
     /// Copies of own slots whose checksum differed.
     diverged_slots;
     /// Hash slots that this node has taken over without their keys.

@@ -509,6 +509,9 @@ catalog! {
         Counter "larder_cluster_migrated_bytes_total" []
             "Bytes that this node has copied to others, in slot migrations and for new replicas."
             |now| &now.hub.cluster.counters.migrated_bytes;
+        Counter "larder_cluster_unfit_changes_total" []
+            "Keys that this replica has asked for as a whole, because a change did not fit its copy."
+            |now| &now.hub.cluster.counters.unfit_changes;
         Counter "larder_cluster_diverged_slots_total" []
             "Copies of this node's slots that had a wrong checksum and were replaced."
             |now| &now.hub.cluster.counters.diverged_slots;

@@ -19,7 +19,8 @@ use crate::expiry::hash_fields::next_field_expiry_ms;
 use crate::key::Key;
 use crate::key_observers::change::Edit;
 use crate::memory::arena::ArenaFull;
-use crate::value::{Typed, Value, ValueType};
+use crate::value::edit::{EditRecord, Editable, Editor};
+use crate::value::{Value, ValueType};
 
 /// Longest packed value that is stored in its key's entry. Beyond that, an object is cheaper than
 /// copying.
@@ -131,35 +132,44 @@ impl Db {
 
     /// Edits the value of type `T` under a key, or creates one if `found` is `None`. `found` must
     /// come from [`Db::find`] in the same call. The expiration is kept.
-    pub fn edit_value<T: Typed, R>(
+    pub fn edit_value<T: Editable, R>(
         &mut self,
         key: &Key<'_>,
         found: Option<Found>,
         now_ms: u64,
-        edit: impl FnOnce(&mut T) -> EditOutcome<R>,
+        edit: impl FnOnce(&mut Editor<'_, T>) -> EditOutcome<R>,
     ) -> Result<(R, KeyOutcome), EditError> {
         let Some(found) = found else {
             return self.edit_new(key, now_ms, edit);
         };
-        match entry::kind(self.table.arena.cell(self.handle(found))) {
+        let mut record = self.begin_edit(key, T::TYPE);
+        let kind = entry::kind(self.table.arena.cell(self.handle(found)));
+        let (result, outcome) = match kind {
             EntryKind::Compressed if T::TYPE == ValueType::Hash => {
-                self.edit_compressed(key, found, now_ms, edit)
+                self.edit_compressed(key, found, now_ms, record.as_mut(), edit)
             }
             EntryKind::Inline | EntryKind::Compressed => Err(EditError::WrongType),
-            EntryKind::Packed => self.edit_packed(key, found, now_ms, edit),
-            EntryKind::Object => self.edit_owned(key, found, now_ms, edit),
-        }
+            EntryKind::Packed => self.edit_packed(key, found, now_ms, record.as_mut(), edit),
+            EntryKind::Object => self.edit_owned(key, found, now_ms, record.as_mut(), edit),
+        }?;
+
+        // An object also keeps what counts as no change, such as the time of a consumer's attempt.
+        let is_kept = outcome == KeyOutcome::Untouched && kind == EntryKind::Object;
+        let is_edited = outcome == KeyOutcome::Changed
+            || is_kept && record.as_ref().is_some_and(EditRecord::has_operations);
+        self.end_edit(key, found, record, is_edited);
+        Ok((result, outcome))
     }
 
     #[inline]
-    fn edit_new<T: Typed, R>(
+    fn edit_new<T: Editable, R>(
         &mut self,
         key: &Key<'_>,
         now_ms: u64,
-        edit: impl FnOnce(&mut T) -> EditOutcome<R>,
+        edit: impl FnOnce(&mut Editor<'_, T>) -> EditOutcome<R>,
     ) -> Result<(R, KeyOutcome), EditError> {
         let mut value = T::default();
-        let edited = edit(&mut value);
+        let edited = Editor::run(&mut value, None, edit);
         if !edited.changed || value.is_empty() {
             return Ok((edited.result, KeyOutcome::Untouched));
         }
@@ -174,12 +184,13 @@ impl Db {
     }
 
     #[inline(never)]
-    fn edit_compressed<T: Typed, R>(
+    fn edit_compressed<T: Editable, R>(
         &mut self,
         key: &Key<'_>,
         found: Found,
         now_ms: u64,
-        edit: impl FnOnce(&mut T) -> EditOutcome<R>,
+        record: Option<&mut EditRecord>,
+        edit: impl FnOnce(&mut Editor<'_, T>) -> EditOutcome<R>,
     ) -> Result<(R, KeyOutcome), EditError> {
         let compressed = self
             .table
@@ -190,15 +201,16 @@ impl Db {
             return self.edit_new(key, now_ms, edit);
         };
         let copy = std::mem::take(T::of(&mut value).ok_or(EditError::WrongType)?);
-        self.edit_copy(key, found, now_ms, copy, edit)
+        self.edit_copy(key, found, now_ms, record, copy, edit)
     }
 
-    fn edit_packed<T: Typed, R>(
+    fn edit_packed<T: Editable, R>(
         &mut self,
         key: &Key<'_>,
         found: Found,
         now_ms: u64,
-        edit: impl FnOnce(&mut T) -> EditOutcome<R>,
+        record: Option<&mut EditRecord>,
+        edit: impl FnOnce(&mut Editor<'_, T>) -> EditOutcome<R>,
     ) -> Result<(R, KeyOutcome), EditError> {
         let cell = self.table.arena.cell(self.handle(found));
         let (encoding, bytes) = entry::packed(cell);
@@ -208,20 +220,28 @@ impl Db {
         let mut buffer = std::mem::take(&mut self.scratch);
         buffer.clear();
         buffer.extend_from_slice(bytes);
-        self.edit_copy(key, found, now_ms, T::from_packed(encoding, buffer), edit)
+        self.edit_copy(
+            key,
+            found,
+            now_ms,
+            record,
+            T::from_packed(encoding, buffer),
+            edit,
+        )
     }
 
     /// Edits a copy of an entry's value, and stores that if it has changed.
     #[inline(always)]
-    fn edit_copy<T: Typed, R>(
+    fn edit_copy<T: Editable, R>(
         &mut self,
         key: &Key<'_>,
         found: Found,
         now_ms: u64,
+        record: Option<&mut EditRecord>,
         mut value: T,
-        edit: impl FnOnce(&mut T) -> EditOutcome<R>,
+        edit: impl FnOnce(&mut Editor<'_, T>) -> EditOutcome<R>,
     ) -> Result<(R, KeyOutcome), EditError> {
-        let edited = edit(&mut value);
+        let edited = Editor::run(&mut value, record, edit);
         if !edited.changed {
             self.touch(found, now_ms);
             self.recycle_buffer(value.into_value());
@@ -239,7 +259,7 @@ impl Db {
             raw,
             ..Metadata::default()
         };
-        let put = Put::new(key, Some(found), metadata, self.write_at(now_ms));
+        let put = Put::new(key, Some(found), metadata, self.described_write_at(now_ms));
         self.put_collection(&put, value.into_value())?;
         Ok((edited.result, KeyOutcome::Changed))
     }
@@ -253,21 +273,19 @@ impl Db {
         }
     }
 
-    fn edit_owned<T: Typed, R>(
+    fn edit_owned<T: Editable, R>(
         &mut self,
         key: &Key<'_>,
         found: Found,
         now_ms: u64,
-        edit: impl FnOnce(&mut T) -> EditOutcome<R>,
+        record: Option<&mut EditRecord>,
+        edit: impl FnOnce(&mut Editor<'_, T>) -> EditOutcome<R>,
     ) -> Result<(R, KeyOutcome), EditError> {
         // A snapshot needs the old value, and the trackers must see the edit. So they come
         // first, although the edit may turn out to change nothing.
         if self.observers.is_active() {
             self.before_change(key.hashed, Some(found.handle));
             self.track_for_redis(key);
-            if let Some(mut writer) = self.log_writer() {
-                writer.track_edit(key, found.handle);
-            }
         }
 
         let cell = self.table.arena.cell(self.handle(found));
@@ -281,7 +299,7 @@ impl Db {
 
         let edited = self.table.objects.edit(number, |object| {
             let value = T::of(&mut object.value)?;
-            let edited = edit(value);
+            let edited = Editor::run(value, record, edit);
             Some((edited, value.is_empty()))
         });
         let (edited, before, after) = edited.expect("the object of an entry exists");
@@ -326,7 +344,7 @@ impl Db {
         let part = if edited.preserves_watches {
             Edit::Unwatched
         } else {
-            Edit::Elements
+            Edit::Described
         };
         self.notify_edit(key, found, part);
         Ok((edited.result, KeyOutcome::Changed))

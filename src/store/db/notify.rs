@@ -16,7 +16,8 @@ use crate::replication::changes::LogWriter;
 use crate::replication::encode::EntryEncoder;
 use crate::replication::journal::Journals;
 use crate::snapshot::collection_edits::TrackedCopy;
-use crate::value::Value;
+use crate::value::edit::EditRecord;
+use crate::value::{Value, ValueType};
 
 impl Db {
     /// The observers of this database.
@@ -253,6 +254,53 @@ impl Db {
         }
         if let Some(journals) = self.observers.journals_mut() {
             journals.note_other_record(slot);
+        }
+    }
+
+    /// Begins the record of an edit, if replicas need one.
+    #[inline]
+    pub(super) fn begin_edit(
+        &mut self,
+        key: &Key<'_>,
+        value_type: ValueType,
+    ) -> Option<EditRecord> {
+        let log = self.observers.log_mut()?;
+        log.begin_edit(key.hashed.slot, key.bytes, value_type)
+    }
+
+    /// Gives replicas the edit that [`Self::begin_edit`] has begun for an entry, if it `is_edited`.
+    /// The entry may have moved since.
+    #[inline]
+    pub(super) fn end_edit(
+        &mut self,
+        key: &Key<'_>,
+        found: Found,
+        edit: Option<EditRecord>,
+        is_edited: bool,
+    ) {
+        if self.observers.log().is_some() {
+            self.log_edit(key, found, edit, is_edited);
+        }
+    }
+
+    #[inline(never)]
+    fn log_edit(&mut self, key: &Key<'_>, found: Found, edit: Option<EditRecord>, is_edited: bool) {
+        let Some(mut writer) = self.log_writer() else {
+            return;
+        };
+
+        let slot = key.hashed.slot;
+        let key = Key {
+            probable_entry: found.handle,
+            ..*key
+        };
+        if is_edited
+            && writer.log.has_slot(slot)
+            && let Some(handle) = writer.encoder.table.peek(&key)
+        {
+            writer.add_edit(slot, handle, key.bytes, edit);
+        } else if let Some(edit) = edit {
+            writer.log.recycle(edit);
         }
     }
 

@@ -32,6 +32,8 @@ pub(super) enum Write {
         offset: u16,
         length: u16,
     },
+    /// As `Value`, but the caller gives the replication log its record.
+    Described,
     /// Only the expiration is new.
     Expiry,
     /// The same value is compressed or expanded. That is no change for any observer.
@@ -41,7 +43,7 @@ pub(super) enum Write {
 impl Write {
     #[inline(always)]
     fn is_access(self) -> bool {
-        matches!(self, Self::Value | Self::Appended { .. })
+        matches!(self, Self::Value | Self::Described | Self::Appended { .. })
     }
 
     #[inline(always)]
@@ -51,6 +53,7 @@ impl Write {
             Self::Appended { offset, length, .. } => {
                 Some(Edit::Range(offset.into(), length.into()))
             }
+            Self::Described => Some(Edit::Described),
             Self::Expiry => Some(Edit::Expiry),
             Self::Form => None,
         }
@@ -140,6 +143,13 @@ impl Db {
         Write::Value
     }
 
+    /// As [`Self::write_at`], for a write whose record the caller gives to the replication log.
+    #[inline(always)]
+    pub(super) fn described_write_at(&self, now_ms: u64) -> Write {
+        self.write_at(now_ms);
+        Write::Described
+    }
+
     /// Stores a value with its metadata under a key, replacing any present entry. `found` must come
     /// from [`Db::find`] or [`Db::peek`] in the same call.
     pub fn put(
@@ -155,7 +165,11 @@ impl Db {
     }
 
     #[inline]
-    fn put_value(&mut self, put: &Put<'_>, value: NewValue<'_>) -> Result<(), ArenaFull> {
+    pub(super) fn put_value(
+        &mut self,
+        put: &Put<'_>,
+        value: NewValue<'_>,
+    ) -> Result<(), ArenaFull> {
         match value {
             NewValue::String(bytes) => self.put_string(put, &bytes),
             NewValue::Decoded(Value::Str(bytes)) if bytes.len() <= CELL_BYTES_MAX => {
@@ -537,7 +551,11 @@ impl Db {
                 .link(&self.table, key.hashed.slot, handle);
         }
 
-        self.notify_write(key, handle, KeyState::Absent, expires_at_ms, Edit::Whole);
+        let edit = match write {
+            Write::Described => Edit::Described,
+            _ => Edit::Whole,
+        };
+        self.notify_write(key, handle, KeyState::Absent, expires_at_ms, edit);
         Ok(())
     }
 

@@ -14,7 +14,8 @@ use crate::entry::{self, EntryKind};
 use crate::key::Key;
 use crate::key_observers::change::Edit;
 use crate::memory::arena::{ArenaFull, CELL_BYTES_MAX};
-use crate::value::Value;
+use crate::value::edit::Editor;
+use crate::value::{Value, ValueType};
 
 /// The buffer of a string that is being edited.
 pub trait StringBuffer: DerefMut<Target = [u8]> {
@@ -272,16 +273,12 @@ impl Db {
         bytes: &[u8],
         now_ms: u64,
     ) -> bool {
-        let range = Edit::Range(offset, bytes.len());
-        let patched = self.edit_part(key, found, now_ms, range, |string| {
-            let Some(part) = string
-                .get_mut(offset..)
-                .and_then(|rest| rest.get_mut(..bytes.len()))
-            else {
-                return 0;
-            };
-            part.copy_from_slice(bytes);
-            1
+        let patched = self.edit_in_place(key, found, now_ms, |string| {
+            let fits = offset.saturating_add(bytes.len()) <= string.len();
+            if fits {
+                string.write(offset, bytes);
+            }
+            u64::from(fits)
         });
         patched.is_some_and(|changes| changes > 0)
     }
@@ -293,20 +290,11 @@ impl Db {
         key: &Key<'_>,
         found: Found,
         now_ms: u64,
-        edit: impl FnOnce(&mut [u8]) -> u64,
+        edit: impl FnOnce(&mut Editor<'_, [u8]>) -> u64,
     ) -> Option<u64> {
-        self.edit_part(key, found, now_ms, Edit::Whole, edit)
-    }
+        let mut record = self.begin_edit(key, ValueType::String);
+        let edit = |bytes: &mut [u8]| edit(&mut Editor::of_string(bytes, record.as_mut()));
 
-    /// As [`Db::edit_in_place`]. `part` tells the observers which bytes `edit` may change.
-    fn edit_part(
-        &mut self,
-        key: &Key<'_>,
-        found: Found,
-        now_ms: u64,
-        part: Edit,
-        edit: impl FnOnce(&mut [u8]) -> u64,
-    ) -> Option<u64> {
         self.before_change(key.hashed, Some(found.handle));
         let cell = self.table.arena.cell_mut(self.handle(found));
         let changes = match entry::kind(cell) {
@@ -328,8 +316,9 @@ impl Db {
             entry::set_raw(cell);
             entry::clear_cost(cell);
             self.follow_value(key, found.handle);
-            self.notify_edit(key, found, part);
+            self.notify_edit(key, found, Edit::Described);
         }
+        self.end_edit(key, found, record, changes > 0);
         Some(changes)
     }
 

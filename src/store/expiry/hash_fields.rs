@@ -127,6 +127,7 @@ mod tests {
     use crate::key_observers::events::KeyEvent;
     use crate::memory::defrag::Defragmenter;
     use crate::replication::slots::SlotRole;
+    use crate::value::edit::Editor;
     use crate::value::hash::Hash;
     use crate::value::{Thresholds, ValueRef};
     use larder_base::rng::Rng;
@@ -136,7 +137,12 @@ mod tests {
 
     type Model = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, u64>>;
 
-    fn edit<R>(db: &mut Db, name: &[u8], now_ms: u64, run: impl FnOnce(&mut Hash) -> R) -> R {
+    fn edit<R>(
+        db: &mut Db,
+        name: &[u8],
+        now_ms: u64,
+        run: impl FnOnce(&mut Editor<'_, Hash>) -> R,
+    ) -> R {
         let shard_map = db.table.shard_map.clone();
         let key = shard_map.key(name);
         let found = db.find(&key, now_ms);

@@ -29,9 +29,9 @@ pub(crate) enum Edit {
     Whole,
     /// Only the expiration is new, or it has passed and the entry is stale.
     Expiry,
-    /// Elements of a collection changed in place.
-    Elements,
-    /// As `Elements`, or the removal of a stale entry, without effect on WATCH and client-side
+    /// An edit, or the entry of another key. The caller gives the replication log its record.
+    Described,
+    /// As `Described`, or the removal of a stale entry, without effect on WATCH and client-side
     /// caching.
     Unwatched,
     /// Bytes of a string changed in place: offset and length.
@@ -47,6 +47,14 @@ pub(crate) enum Cause {
     /// The key's TTL or its stale window has ended.
     Expiry,
     Eviction,
+    /// As `Write`, for an entry that leaves its key. The record of its new key tells replicas so.
+    Rename,
+}
+
+impl Cause {
+    pub(crate) fn is_write(self) -> bool {
+        matches!(self, Self::Write | Self::Rename)
+    }
 }
 
 /// A change of one key.

@@ -180,7 +180,7 @@ impl Observers {
         let recorded = self.modified_keys_enabled && self.flags_of(change.slot) & HIDDEN == 0;
         if recorded {
             self.modified_keys
-                .push(change.key, change.cause != Cause::Write);
+                .push(change.key, !change.cause.is_write());
         }
         recorded | self.notify_except_watchers(change)
     }
@@ -198,7 +198,7 @@ impl Observers {
         self.wake_blocked(key);
         // Expiry and eviction say nothing about the source of the value, so a fill remains valid.
         if let Some(fill_leases) = &mut self.fill_leases
-            && cause == Cause::Write
+            && cause.is_write()
         {
             fill_leases.end(key);
         }
@@ -253,7 +253,9 @@ impl Observers {
 /// The keyspace event of a change, unless commands publish that themselves.
 fn event_of(change: &Change<'_>) -> Option<KeyEvent> {
     match change.cause {
-        Cause::Write => (change.before == KeyState::Absent).then_some(KeyEvent::New),
+        Cause::Write | Cause::Rename => {
+            (change.before == KeyState::Absent).then_some(KeyEvent::New)
+        }
         // A stale entry has had its event at the end of its TTL.
         _ if change.edit == Edit::Unwatched => None,
         Cause::Expiry => Some(KeyEvent::Expired),

@@ -1,27 +1,33 @@
-//! Changes on their way into the replication log of their database, and the encoding of listed keys
-//! when a changeset is sealed. A *listed key* is a changed key that the log has only by name until
-//! then.
+//! Changes on their way into the replication log of their database.
 //!
-//! Order: at a replica, the encoded changes of a changeset come first, then the listed keys in
-//! their latest state. So a key that is listed as a whole needs no other records, and a collection
-//! with a tracker only those of its changes.
+//! The log has a record for each change, in the order of the changes, and a replica repeats them:
+//!
+//! | change | record |
+//! |---|---|
+//! | a value of any type and size is edited | the [edit](crate::value::edit) |
+//! | a key gets a new value, or is removed | its entry, or its absence |
+//! | a key gets a new expiration | that time |
+//! | a key is renamed or copied within its slot | both names |
+//!
+//! A long new value is not copied while its command runs. Its key is *listed* instead, and its
+//! latest entry follows all other records when the changeset is sealed. Until then the key needs no
+//! records. A key is also listed to repair a replica, and if its name or its edits are too long.
 
-use std::ops::Range;
 use std::sync::Arc;
 
-use crate::entry::{self, INLINE_KEY_MAX};
+use crate::entry::INLINE_KEY_MAX;
 use crate::key::Key;
-use crate::key_observers::change::{Change, Edit, KeyState};
+use crate::key_observers::change::{Cause, Change, Edit, KeyState};
 use crate::local_slot::LocalSlot;
 use crate::memory::arena::{CELL_BYTES_MAX, Handle};
 use crate::replication::changeset::{Changeset, put_frame};
 use crate::replication::encode::EntryEncoder;
-use crate::replication::log::{ATOMIC_BATCH_BYTES_MAX, ReplicationLog, SealCost};
-use crate::replication::record::{LONG_VALUE_BYTES, PART_BYTES, Record};
-use crate::replication::send_buffer::SendBuffer;
-use crate::value::Value;
-use crate::value::dirty_elements::Tracker;
-use crate::value::rdb::needs_parts;
+use crate::replication::log::{RECORDED_KEY_BYTES_MAX, ReplicationLog};
+use crate::replication::record::{BodyKind, EntryMeta, LONG_VALUE_BYTES, Record};
+use crate::replication::send_buffer::{EntryHeader, SLICE_BYTES, SendBuffer, SharedEntry};
+use crate::string_attributes::Attributes;
+use crate::value::edit::EditRecord;
+use crate::value::{Value, ValueType};
 
 /// Longest entry that is encoded whenever it changes. Longer ones are listed, which costs about as
 /// much as copying this many bytes.
@@ -29,11 +35,6 @@ const RECORDED_BYTES_MAX: usize = 4096;
 /// The same in a slot that has changed in the open changeset already. A hot key is then sent twice
 /// for each changeset at most.
 const HOT_RECORDED_BYTES_MAX: usize = 256;
-/// An edit of a string of this length or more is sent as a patch, if it covers less than half of
-/// the string.
-const PATCHED_BYTES_MIN: usize = 256;
-/// A longer patch could fill the open changeset, so the string is shared as a whole instead.
-const PATCH_BYTES_MAX: usize = ATOMIC_BATCH_BYTES_MAX / 2;
 /// Approximate bytes that one step of sealing encodes, under one hold of the shard's lock.
 const STEP_BYTES: usize = 64 * 1024;
 /// Number of steps of one atomic batch to which [`STEP_BYTES`] applies. Clients may change keys as
@@ -65,13 +66,13 @@ impl LogWriter<'_> {
             self.log.dictionary = Some(Arc::clone(value.dictionary()));
         }
 
-        // A long key could exceed a record, and only a listed key can be split into several.
-        let is_recorded = change.key.len() <= INLINE_KEY_MAX && self.record_change(change);
+        let is_recorded = change.key.len() <= RECORDED_KEY_BYTES_MAX && self.record_change(change);
         self.log
             .mark_changed(change.slot, change.before != KeyState::Absent);
         if !is_recorded {
-            self.log.list(change.key);
+            self.list(change.key, change.entry);
         }
+
         if let Some(handle) = change.entry {
             let table = &mut *self.encoder.table;
             let bytes = match change.edit {
@@ -80,26 +81,51 @@ impl LogWriter<'_> {
                 _ => table.footprint(handle).min(CELL_BYTES_MAX),
             };
             table.clock.count_for_era(bytes);
-            if !is_recorded {
-                self.raise_seal_cost(handle, SealCost::High);
-            } else if matches!(change.edit, Edit::Elements | Edit::Unwatched) {
-                self.raise_seal_cost(handle, SealCost::Unknown);
-            }
         }
-        // The release of the lock announces a changeset's first change to the reader, and publishes
-        // any growth of the log.
+
+        self.note_growth(was_empty, bytes_before);
+    }
+
+    /// The release of the lock announces a changeset's first change to the reader, and publishes
+    /// any growth of the log.
+    fn note_growth(&mut self, was_empty: bool, bytes_before: usize) {
         *self.encoder.has_changed |= was_empty || self.log.bytes() != bytes_before;
     }
 
-    /// Raises the cost of the next seal if a listed entry is a large collection.
-    fn raise_seal_cost(&mut self, handle: Handle, cost: SealCost) {
+    /// Lists a key, which has this entry.
+    fn list(&mut self, key: &[u8], entry: Option<Handle>) {
+        self.log.list(key);
+
         // A string is shared with the changeset, so its length costs no time.
-        if let Some(value) = self.encoder.table.object_value(handle)
-            && !matches!(value, Value::Str(_))
-            && value.plain_bytes() >= LONG_VALUE_BYTES
-        {
-            self.log.seal_cost = self.log.seal_cost.max(cost);
+        let value = entry.and_then(|handle| self.encoder.table.object_value(handle));
+        self.log.is_slow_to_seal |= value.is_some_and(|value| {
+            !matches!(value, Value::Str(_)) && value.plain_bytes() >= LONG_VALUE_BYTES
+        });
+    }
+
+    /// Adds an edit of an entry in a logged slot. Without a complete record, it lists the key.
+    pub(crate) fn add_edit(
+        &mut self,
+        slot: LocalSlot,
+        handle: Handle,
+        key: &[u8],
+        edit: Option<EditRecord>,
+    ) {
+        let was_empty = self.log.is_open_changeset_empty();
+        let bytes_before = self.log.bytes();
+        if !edit.is_some_and(|edit| self.put_edit(slot, handle, key, edit)) {
+            self.list(key, Some(handle));
         }
+        self.note_growth(was_empty, bytes_before);
+    }
+
+    /// Adds the record of a key that has got the entry of another one, which replicas have.
+    pub(crate) fn add_transfer(&mut self, new_key: &Key<'_>, record: &Record<'_>) {
+        *self.encoder.has_changed = true;
+        self.log.unlist(new_key.bytes);
+        put_frame(new_key.hashed.slot, &mut self.log.records, |out| {
+            record.encode_into(out)
+        });
     }
 
     /// Replicates an access to an entry: its first one, and the first in each era of the
@@ -130,25 +156,18 @@ impl LogWriter<'_> {
             slot, key, edit, ..
         } = change;
         let Some(handle) = change.entry else {
-            put_frame(slot, &mut self.log.records, |out| {
-                Record::Absent { key }.encode_into(out)
-            });
+            if change.cause != Cause::Rename {
+                put_frame(slot, &mut self.log.records, |out| {
+                    Record::Absent { key }.encode_into(out)
+                });
+            }
             return true;
         };
+
         match edit {
-            // The tracker has the changed elements, and its key was listed when it started.
-            Edit::Elements | Edit::Unwatched if self.has_tracker(handle) => {}
-            // The replica has the key, unless it is listed as a whole.
-            Edit::Expiry if self.has_tracker(handle) || !self.log.lists(key) => {
-                self.put_expiry(slot, handle)
-            }
-            Edit::Range(offset, length) if self.is_patched(handle, length) => {
-                // The replica gets a listed string only at the end of the changeset, and could not
-                // patch it before.
-                if !self.log.lists(key) {
-                    self.put_patches(slot, key, handle, offset..offset + length);
-                }
-            }
+            Edit::Described | Edit::Unwatched => {}
+            Edit::Expiry if self.log.has_sent(slot, key) => self.put_expiry(slot, handle),
+            Edit::Range(offset, length) => return self.put_write(change, handle, offset, length),
             _ if self.is_short(slot, handle) => self.put_entry(slot, handle),
             _ => return false,
         }
@@ -165,27 +184,6 @@ impl LogWriter<'_> {
             return false;
         };
         length <= HOT_RECORDED_BYTES_MAX || length <= RECORDED_BYTES_MAX && !is_hot()
-    }
-
-    /// Whether a change of `length` bytes in a string is sent without the rest of the string.
-    fn is_patched(&self, handle: Handle, length: usize) -> bool {
-        let Some(string) = self.encoder.table.string(handle) else {
-            return false;
-        };
-        string.len() >= PATCHED_BYTES_MIN
-            && (1..PATCH_BYTES_MAX.min(string.len() / 2)).contains(&length)
-    }
-
-    /// Whether the log tracks the changed elements of an entry.
-    fn has_tracker(&mut self, handle: Handle) -> bool {
-        let table = &mut *self.encoder.table;
-        let Some(number) = table.object_number(handle) else {
-            return false;
-        };
-        let edited = table.objects.edit(number, |object| {
-            object.value.tracker(Tracker::Log).is_some()
-        });
-        edited.is_some_and(|(is_tracked, ..)| is_tracked)
     }
 
     #[inline]
@@ -212,90 +210,67 @@ impl LogWriter<'_> {
         put_frame(slot, &mut self.log.records, |out| record.encode_into(out));
     }
 
-    fn put_patches(&mut self, slot: LocalSlot, key: &[u8], handle: Handle, changed: Range<usize>) {
-        let Some(string) = self
-            .encoder
-            .table
-            .string(handle)
-            .and_then(|string| string.plain())
-        else {
-            return;
+    /// Encodes the change of a part of a string. Returns false if the key must be listed.
+    fn put_write(
+        &mut self,
+        change: &Change<'_>,
+        handle: Handle,
+        offset: usize,
+        length: usize,
+    ) -> bool {
+        let &Change { slot, key, .. } = change;
+        // A listed string is shared with its changeset, which is cheaper than a copy of all of it.
+        let string = self.encoder.table.string(handle).and_then(|it| it.plain());
+        let Some(string) = string.filter(|string| length < string.len()) else {
+            return false;
         };
-        let end = changed.end.min(string.len());
-        for offset in (changed.start..end).step_by(PART_BYTES) {
-            let bytes = &string[offset..end.min(offset + PART_BYTES)];
+        let Some(mut edit) = self.log.begin_edit(slot, key, ValueType::String) else {
+            return false;
+        };
+
+        edit.put_write(&string, offset..offset + length);
+        self.put_edit(slot, handle, key, edit)
+    }
+
+    /// Encodes an edit. Returns false if it is too long.
+    fn put_edit(
+        &mut self,
+        slot: LocalSlot,
+        handle: Handle,
+        key: &[u8],
+        mut edit: EditRecord,
+    ) -> bool {
+        let body = BodyKind::Edit {
+            is_slow: edit.is_slow,
+        };
+        // At time 0 no entry has expired.
+        let (Some(bytes), Some(meta)) = (edit.finish(), self.encoder.entry_meta(handle, 0)) else {
+            return false;
+        };
+        let meta = EntryMeta { body, ..meta };
+
+        if key.len() + bytes.len() <= SLICE_BYTES {
             put_frame(slot, &mut self.log.records, |out| {
-                Record::Patch { key, offset, bytes }.encode_into(out)
+                meta.begin_entry(Attributes::default(), key, bytes.len(), out);
+                out.extend_from_slice(bytes);
             });
-        }
-    }
-
-    /// Starts to track the elements of a collection before its first edit in the open changeset, so
-    /// that only they are sent. The entry must have an object.
-    pub(crate) fn track_edit(&mut self, key: &Key<'_>, handle: Handle) {
-        if !self.log.has_slot(key.hashed.slot) {
-            return;
-        }
-        let EntryEncoder {
-            table,
-            eviction,
-            has_changed,
-        } = &mut self.encoder;
-        let edited = table
-            .objects
-            .edit(entry::object_number(table.arena.cell(handle)), |object| {
-                let value = &mut object.value;
-                // A listed key without a tracker has changes that no tracker knows, so it must go
-                // as a whole.
-                if value.packed().is_some()
-                    || value.tracker(Tracker::Log).is_some()
-                    || self.log.lists(key.bytes)
-                {
-                    return false;
-                }
-                value.track_changes(Tracker::Log).is_some()
-            });
-        if let Some((true, before, after)) = edited {
-            self.log.list(key.bytes);
-            eviction.resized(&table.arena, handle, before, after);
-            **has_changed = true;
-        }
-    }
-
-    /// Adds the renaming of a large collection, before it happens. Returns false if the new key
-    /// must be sent as a whole. Otherwise the value must keep its tracker, whose changes then
-    /// follow under the new key.
-    pub(crate) fn add_rename(&mut self, key: &Key<'_>, handle: Handle, new_key: &Key<'_>) -> bool {
-        let is_large = self
-            .encoder
-            .table
-            .object_value(handle)
-            .is_some_and(needs_parts);
-        let are_short = key.bytes.len().max(new_key.bytes.len()) <= INLINE_KEY_MAX;
-        if !is_large || !are_short || key.slot != new_key.slot {
-            return false;
-        }
-        self.track_edit(key, handle);
-        if !self.log.has_slot(key.hashed.slot) || !self.has_tracker(handle) {
-            return false;
+            self.log.recycle(edit);
+            return true;
         }
 
-        let record = Record::Rename {
-            key: key.bytes,
-            new_key: new_key.bytes,
+        let header = EntryHeader {
+            key,
+            slot: self.encoder.table.shard_map.slot_of(key),
+            meta,
+            attributes: Attributes::default(),
         };
-        put_frame(key.hashed.slot, &mut self.log.records, |out| {
-            record.encode_into(out)
-        });
-        self.log.has_renames = true;
+        let mut pieces = SendBuffer::default();
+        pieces.push_shared(SharedEntry::new(
+            header,
+            edit.into_buffer().into_boxed_slice().into(),
+        ));
+        self.log.put_pieces(slot, pieces);
         true
-    }
-
-    /// Ends the tracker of the log on a key's value.
-    fn stop_tracker(&mut self, name: &[u8]) {
-        let key = self.encoder.table.shard_map.key(name);
-        self.encoder
-            .with_object(&key, 0, |value| value.stop_tracking(Tracker::Log));
     }
 
     /// Sends a key as a whole in the next changeset, if its slot is logged.
@@ -303,21 +278,13 @@ impl LogWriter<'_> {
         if !self.log.has_slot(key.hashed.slot) {
             return;
         }
-        self.stop_tracker(key.bytes);
         *self.encoder.has_changed = true;
         self.log.mark_changed(key.hashed.slot, true);
-        self.log.list(key.bytes);
-        if let Some(handle) = self.encoder.table.peek(key) {
-            self.raise_seal_cost(handle, SealCost::High);
-        }
+        self.list(key.bytes, self.encoder.table.peek(key));
     }
 
-    /// Drops all changesets and the listed keys with their trackers. Every replica must copy its
-    /// slots again.
+    /// Drops all changesets and the listed keys. Every replica must copy its slots again.
     pub(super) fn drop_changesets(&mut self) {
-        for name in self.log.take_listed() {
-            self.stop_tracker(&name);
-        }
         self.log.drop_changesets();
         *self.encoder.has_changed = true;
     }
@@ -325,7 +292,7 @@ impl LogWriter<'_> {
     /// Seals the open changeset, and keeps about `sealed_bytes_max` of sealed changesets. `None` if
     /// nothing has changed, or if the log is dropped.
     ///
-    /// Each node holds a changeset in one piece. So a collection that would take more than
+    /// Each node holds a changeset in one piece. So a collection or its edits that would take more than
     /// `collection_bytes_max` in it drops the log, and replicas copy that key in parts. Until then
     /// its database has no replica, so this bound should be as high as the memory allows.
     pub(super) fn seal(
@@ -337,6 +304,11 @@ impl LogWriter<'_> {
         if self.log.is_open_changeset_empty() {
             return None;
         }
+        if self.log.segment_bytes > collection_bytes_max {
+            self.drop_changesets();
+            return None;
+        }
+
         let is_bounded = self.log.batch_changesets < BATCH_STEPS_MAX;
         let end = if is_bounded {
             self.log.unsealed_bytes() + STEP_BYTES
@@ -358,9 +330,6 @@ impl LogWriter<'_> {
             let is_last = is_bounded || listed.len() == 0;
             let is_too_long = !fits || self.log.unsealed_bytes() > CHANGESET_BYTES_MAX;
             if is_too_long || !is_last && self.log.is_full() {
-                for name in listed.chain([name]) {
-                    self.stop_tracker(&name);
-                }
                 self.drop_changesets();
                 return None;
             }
@@ -375,75 +344,31 @@ impl LogWriter<'_> {
     }
 
     /// Approximate bytes that the records of a listed collection will take. Strings are shared with
-    /// the store, and the trackers of other collections than lists are bounded.
-    fn collection_bytes(&mut self, key: &Key<'_>) -> usize {
-        let measure = |value: &mut Value| match (value.tracker(Tracker::Log), value) {
-            (Some(tracker), Value::List(list)) => list.chunks_mut()?.changed_bytes(tracker),
-            (Some(_), _) | (_, Value::Str(_)) => None,
-            (None, value) => Some(value.heap_bytes()),
-        };
-        if !self.log.has_slot(key.hashed.slot) {
-            return 0;
+    /// the store.
+    fn collection_bytes(&self, key: &Key<'_>) -> usize {
+        let table = &*self.encoder.table;
+        let handle = table
+            .peek(key)
+            .filter(|_| self.log.has_slot(key.hashed.slot));
+        match handle.and_then(|handle| table.object_value(handle)) {
+            None | Some(Value::Str(_)) => 0,
+            Some(collection) => collection.heap_bytes(),
         }
-        self.encoder
-            .with_object(key, 0, measure)
-            .flatten()
-            .unwrap_or(0)
     }
 
-    /// Encodes the changed elements of a listed key, or its whole entry, or its absence.
+    /// Encodes the whole entry of a listed key, or its absence.
     fn record_listed(&mut self, key: &Key<'_>) {
-        // It names no dictionary, so each compressed value is a piece of its own for the log.
-        let mut out = SendBuffer::default();
-        let tracker = self
-            .encoder
-            .with_object(key, 0, |value| value.tracker(Tracker::Log))
-            .flatten();
-        let mut is_complete = false;
-        if let Some(tracker) = tracker {
-            // A long key has no records of its own for a new expiration, which a delta without
-            // changes contains.
-            let least = usize::from(key.bytes.len() <= INLINE_KEY_MAX);
-            // `None`: there were too many changes for the tracker.
-            while let Some((_, left)) = self.encoder.export_delta(key, tracker, least, 0, &mut out)
-            {
-                is_complete = left == 0;
-                if is_complete {
-                    break;
-                }
-            }
-            self.stop_tracker(key.bytes);
-        }
-        // The slot may have left the log since the key was listed. Its tracker had to end all the
-        // same.
+        // The slot may have left the log since the key was listed.
         if !self.log.has_slot(key.hashed.slot) {
             return;
         }
-        if !is_complete {
-            match self.encoder.table.peek(key) {
-                Some(handle) => {
-                    self.encoder.export_whole(key.slot, handle, 0, &mut out);
-                }
-                None => out.push_absent(key.bytes, key.slot),
-            }
-        }
-        self.log.put_listed(key.hashed.slot, out);
-    }
 
-    /// Stops tracking the collections that wait for the next seal, so that it sends their whole
-    /// values, if their records must not be applied twice: the edits of lists, and any after a
-    /// renaming. These apply only to replicas that have the last sealed changeset, not to one that
-    /// has just received a copy.
-    pub(super) fn stop_unrepeatable_trackers(&mut self) {
-        let has_renames = self.log.has_renames;
-        for name in self.log.take_listed() {
-            let key = self.encoder.table.shard_map.key(&name);
-            self.encoder.with_object(&key, 0, |value| {
-                if has_renames || matches!(value, Value::List(_)) {
-                    value.stop_tracking(Tracker::Log);
-                }
-            });
-            self.log.list(&name);
+        // It names no dictionary, so each compressed value is a piece of its own for the log.
+        let mut out = SendBuffer::default();
+        match self.encoder.table.peek(key) {
+            Some(handle) => _ = self.encoder.export_whole(key.slot, handle, 0, &mut out),
+            None => out.push_absent(key.bytes, key.slot),
         }
+        self.log.put_pieces(key.hashed.slot, out);
     }
 }

@@ -92,6 +92,17 @@ pub(super) enum Segment {
 }
 
 impl Segment {
+    /// Some segments with only the changes of the slots that `is_kept` accepts.
+    pub(super) fn filter_all(segments: &[Self], is_kept: impl Fn(LocalSlot) -> bool) -> Vec<Self> {
+        let filter = |segment: &Self| match segment {
+            Self::Frames(frames) => Some(Self::Frames(
+                filtered(frames, &is_kept).map_or_else(|| frames.clone(), Bytes::from),
+            )),
+            Self::LongEntry(slot, _) => is_kept(*slot).then(|| segment.clone()),
+        };
+        segments.iter().filter_map(filter).collect()
+    }
+
     /// Approximate length of the records.
     pub(super) fn bytes(&self) -> usize {
         match self {
@@ -132,14 +143,8 @@ impl Changeset {
 
     /// A changeset with only the changes of the slots that `is_kept` accepts.
     pub(super) fn filtered(&self, is_kept: impl Fn(LocalSlot) -> bool) -> Self {
-        let filter = |segment: &Segment| match segment {
-            Segment::Frames(frames) => Some(Segment::Frames(
-                filtered(frames, &is_kept).map_or_else(|| frames.clone(), Bytes::from),
-            )),
-            Segment::LongEntry(slot, _) => is_kept(*slot).then(|| segment.clone()),
-        };
         Self {
-            segments: self.segments.iter().filter_map(filter).collect(),
+            segments: Segment::filter_all(&self.segments, is_kept),
             dictionary: self.dictionary.clone(),
             ..*self
         }

@@ -308,10 +308,8 @@ impl EntryEncoder<'_> {
 
         let mut changes = Vec::new();
         let dictionary = self.with_object(key, now_ms, |value| {
-            // The copy of a list consists of edits. Those of the log are short, and mostly plain.
-            let copies_list =
-                matches!(value, Value::List(_)) && value.tracker(Tracker::Log) != Some(tracker);
-            let dictionary = Dictionary::of_elements(value).filter(|_| copies_list);
+            let is_list = matches!(value, Value::List(_));
+            let dictionary = Dictionary::of_elements(value).filter(|_| is_list);
             let dialect = Dictionary::dialect(dictionary.as_deref());
             rdb::encode_delta(value, tracker, dialect, &mut changes);
             dictionary

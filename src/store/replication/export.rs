@@ -28,7 +28,7 @@ use crate::keyspace::Keyspace;
 use crate::local_slot::LocalSlot;
 use crate::replication::changeset::ChangesetNumber;
 use crate::replication::dirty_keys::{DIRTY_KEYS_MAX_BYTES, DirtyKeysId};
-use crate::replication::log::{ATOMIC_BATCH_BYTES_MAX, SealCost};
+use crate::replication::log::ATOMIC_BATCH_BYTES_MAX;
 use crate::replication::send_buffer::SendBuffer;
 use crate::shard::ONLY_DB;
 use crate::value::Value;
@@ -462,7 +462,7 @@ impl SlotExport {
         let (_, set) = self.dirty_keys[at];
 
         let mut shard = keyspace.lock(number);
-        if keyspace.is_reserved(number) || shard.seal_cost() == SealCost::High {
+        if keyspace.is_reserved(number) || shard.is_slow_to_seal() {
             return None;
         }
 

@@ -19,19 +19,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::compression::elements::arrival::{Arrival, ArrivingKey};
 use crate::compression::{DetachedValue, Dictionary};
+use crate::db::Db;
 use crate::db::put::NewValue;
-use crate::db::{Db, Found};
-use crate::entry::{AccessStats, Metadata};
 use crate::index::prefetch::prefetch_keys;
 use crate::key::{Key, ShardMap};
 use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, OutOfMemory};
 use crate::memory::arena::ArenaFull;
+use crate::replication::hidden_key::{HiddenKey, IncomingEntry};
 use crate::replication::record::{BodyKind, EntryMeta, LONG_VALUE_BYTES, Record, RecordError};
 use crate::replication::send_buffer::SLICE_BYTES;
 use crate::replication::slots::PURGED_PER_STEP;
 use crate::shard::ONLY_DB;
-use crate::string_attributes::{Attributes, AttributesBuf, Freshness};
+use crate::string_attributes::{Attributes, AttributesBuf};
+use crate::value::edit::Replay;
 use crate::value::rdb::{self, CollectionDelta, KnownDictionaries};
 use crate::value::{Thresholds, Value};
 use larder_base::slot::Slot;
@@ -108,6 +109,8 @@ pub struct IncomingSlots {
     is_copy: bool,
     /// The dictionary of the records with stored bytes. Without one, such records are malformed.
     pub dictionary: Option<Arc<Dictionary>>,
+    /// Those of this node, by which edited values change their encoding.
+    pub thresholds: Thresholds,
     partial_entry: Option<PartialEntry>,
     partial_collection: Option<PartialCollection>,
     lost_keys: Vec<LostKey>,
@@ -192,30 +195,13 @@ impl PartialEntry {
     }
 }
 
-/// An entry that has arrived. A collection is decoded before the lock is taken.
-struct IncomingEntry<'a> {
-    meta: EntryMeta,
-    attributes: Attributes<'a>,
-    value: NewValue<'a>,
-}
-
-impl IncomingEntry<'_> {
-    /// Gives a compressed value [the form](Db::new_value_of) that its key takes by now.
-    fn for_key(mut self, db: &Db, key: &Key<'_>) -> Option<Self> {
-        if let NewValue::Compressed(value) = self.value {
-            self.value = db.new_value_of(key, value)?;
-        }
-        Some(self)
-    }
-}
-
 /// A change of one key that takes a short time. Its times are those of this node's clock.
 enum IncomingChange<'a> {
     Entry(IncomingEntry<'a>),
     Absent,
-    Patch {
-        offset: usize,
+    Edit {
         bytes: &'a [u8],
+        accessed_ms: u64,
     },
     Expiry {
         expires_at_ms: Option<u64>,
@@ -224,9 +210,10 @@ enum IncomingChange<'a> {
     Access {
         accessed_ms: u64,
     },
-    /// The key gets the entry of this one.
-    Rename {
+    /// The key gets the entry of this one, or a copy of it.
+    Transfer {
         old_key: &'a [u8],
+        is_copy: bool,
     },
 }
 
@@ -311,12 +298,12 @@ impl IncomingSlots {
         Ok(self.apply_batch(keyspace, batch, now_ms)? == records.len())
     }
 
-    /// Whether the next call of [`IncomingSlots::apply`] may take long: it decodes a large
-    /// collection, or may reallocate a long string.
+    /// Whether the next call of [`IncomingSlots::apply`] may take long: it decodes, copies or
+    /// searches a large collection, or may reallocate a long string.
     pub fn is_long_step(&self, records: &[u8]) -> bool {
         match &self.partial_entry {
             Some(entry) => entry.next_part_needs_long_decoding(),
-            None => Record::decode(records).is_ok_and(|(record, _)| is_long_patch(&record)),
+            None => Record::decode(records).is_ok_and(|(record, _)| is_slow(&record)),
         }
     }
 
@@ -336,14 +323,14 @@ impl IncomingSlots {
         let is_applied = match record {
             Record::Entry {
                 meta, key, value, ..
-            } if !meta.body.is_whole() => {
+            } if meta.body.is_of_copy() => {
                 let key = self.key(keyspace, key);
                 let meta = self.localized(meta);
                 self.append_elements(keyspace, &key, meta, value, now_ms)?
             }
             Record::Entry { .. }
             | Record::Absent { .. }
-            | Record::Patch { .. }
+            | Record::Copy { .. }
             | Record::Expiry { .. }
             | Record::Access { .. }
             | Record::Rename { .. } => {
@@ -522,8 +509,21 @@ impl IncomingSlots {
             return Err(ApplyError::OutOfSequence);
         }
 
-        if !meta.body.is_whole() {
+        if meta.body.is_of_copy() {
             return self.append_elements(keyspace, &key, meta, &entry.value, now_ms);
+        }
+        if let BodyKind::Edit { .. } = meta.body {
+            self.check_incoming(key.slot)?;
+            let edit = IncomingChange::Edit {
+                bytes: &entry.value,
+                accessed_ms: meta.accessed_ms,
+            };
+            let batch = Batch {
+                changes: vec![(key, edit)],
+                encoded_bytes: entry.key.len() + entry.value.len(),
+                wanted_bytes: entry.value.len(),
+            };
+            return Ok(self.apply_batch(keyspace, batch, now_ms)? > 0);
         }
 
         self.discard_parts(&key);
@@ -753,9 +753,9 @@ impl IncomingSlots {
             let Ok((record, length)) = Record::decode(&records[batch.encoded_bytes..]) else {
                 break;
             };
-            // Such a patch must begin a call of its own, so that the caller sees it in
+            // Such a record must begin a call of its own, so that the caller sees it in
             // `is_long_step`.
-            if !is_long && is_long_patch(&record) {
+            if !is_long && is_slow(&record) {
                 break;
             }
             let Some((key, change)) = self.decode_change(record, dictionary)? else {
@@ -778,7 +778,7 @@ impl IncomingSlots {
                 } => {
                     key.bytes.len() + value.len() + attributes.memory_bytes() + ENTRY_OVERHEAD_BYTES
                 }
-                Record::Patch { bytes, .. } => key.bytes.len() + bytes.len() + ENTRY_OVERHEAD_BYTES,
+                Record::Copy { bytes, .. } => key.bytes.len() + bytes,
                 _ => 0,
             };
             if let IncomingChange::Entry(entry) = &change
@@ -826,12 +826,20 @@ impl IncomingSlots {
                     target.put(Some(entry), now_ms).map(|()| true)
                 }
                 IncomingChange::Absent => target.put(None, now_ms).map(|()| true),
-                IncomingChange::Patch { offset, bytes } => target.patch(offset, bytes, now_ms),
+                IncomingChange::Edit { bytes, accessed_ms } => {
+                    let replay = Replay {
+                        thresholds: &self.thresholds,
+                        clock_offset_ms: self.clock_offset_ms,
+                    };
+                    target.edit(bytes, replay, accessed_ms, now_ms)
+                }
                 IncomingChange::Expiry {
                     expires_at_ms,
                     accessed_ms,
                 } => target.set_expiry(expires_at_ms, accessed_ms, now_ms),
-                IncomingChange::Rename { old_key } => target.take_over(old_key, now_ms),
+                IncomingChange::Transfer { old_key, is_copy } => {
+                    target.take_over(old_key, is_copy, now_ms)
+                }
                 IncomingChange::Access { accessed_ms } => {
                     target.count_access(accessed_ms, now_ms);
                     Ok(true)
@@ -853,13 +861,26 @@ impl IncomingSlots {
         record: Record<'a>,
         dictionary: Option<&'a Arc<Dictionary>>,
     ) -> Result<Option<(&'a [u8], IncomingChange<'a>)>, ApplyError> {
+        let transfer = |old_key, is_copy| IncomingChange::Transfer { old_key, is_copy };
         Ok(Some(match record {
+            Record::Entry {
+                meta, key, value, ..
+            } if matches!(meta.body, BodyKind::Edit { .. }) => {
+                let accessed_ms = self.local_ms(meta.accessed_ms);
+                (
+                    key,
+                    IncomingChange::Edit {
+                        bytes: value,
+                        accessed_ms,
+                    },
+                )
+            }
             Record::Entry {
                 meta,
                 attributes,
                 key,
                 value,
-            } if meta.body.is_whole() => {
+            } if !meta.body.is_of_copy() => {
                 let value = self.decode_value(meta.body, value, dictionary)?;
                 (
                     key,
@@ -871,8 +892,8 @@ impl IncomingSlots {
                 )
             }
             Record::Absent { key } => (key, IncomingChange::Absent),
-            Record::Rename { key, new_key } => (new_key, IncomingChange::Rename { old_key: key }),
-            Record::Patch { key, offset, bytes } => (key, IncomingChange::Patch { offset, bytes }),
+            Record::Rename { key, new_key } => (new_key, transfer(key, false)),
+            Record::Copy { key, new_key, .. } => (new_key, transfer(key, true)),
             Record::Expiry {
                 key,
                 expires_at_ms,
@@ -909,8 +930,8 @@ impl IncomingSlots {
             BodyKind::Encoded => {
                 rdb::decode_stored(bytes, &Thresholds::default(), self.dictionaries()).ok()
             }
-            // Unreachable: parts are assembled first.
-            BodyKind::PartOf { .. } | BodyKind::DeltaOf => None,
+            // Unreachable: these are no whole values.
+            BodyKind::PartOf { .. } | BodyKind::DeltaOf | BodyKind::Edit { .. } => None,
         };
 
         let collection = collection.ok_or(RecordError::Unknown)?;
@@ -925,159 +946,13 @@ impl IncomingSlots {
     }
 }
 
-/// A key of a hidden slot in a locked database. Records change nothing else.
-struct HiddenKey<'a> {
-    db: &'a mut Db,
-    key: &'a Key<'a>,
-}
-
-impl<'a> HiddenKey<'a> {
-    /// Fails unless the slot is hidden. The node may have become its owner since the record was
-    /// decoded.
-    fn new(db: &'a mut Db, key: &'a Key<'a>) -> Result<Self, ApplyError> {
-        if !db.observers.is_hidden(key.hashed.slot) {
-            return Err(ApplyError::UnexpectedSlot(key.slot));
-        }
-        Ok(Self { db, key })
+/// Whether a short record may take some milliseconds.
+fn is_slow(record: &Record<'_>) -> bool {
+    match record {
+        Record::Entry { meta, .. } => meta.body == BodyKind::Edit { is_slow: true },
+        Record::Copy { bytes, .. } => *bytes >= SLOW_DECODING_BYTES,
+        _ => false,
     }
-
-    /// Takes the value out of the entry; `None` if the key does not exist.
-    fn take_value(self) -> Option<Value> {
-        let Self { db, key } = self;
-        let found = db.peek(key)?;
-        db.take_value(found).or_else(|| db.copy_value(found))
-    }
-
-    /// Stores an incoming value, or removes the key.
-    fn put(self, incoming: Option<IncomingEntry<'_>>, now_ms: u64) -> Result<(), ApplyError> {
-        let Self { db, key } = self;
-        if let Some(journals) = db.observers.journals_mut() {
-            journals.note_whole(key.hashed.slot, key.bytes);
-        }
-
-        let found = db.peek(key);
-        let is_live = |entry: &IncomingEntry<'_>| {
-            let stale_seconds = || entry.attributes.stale_seconds();
-            Freshness::of(entry.meta.expires_at_ms, stale_seconds, now_ms) != Freshness::Expired
-        };
-        // The next change from a primary may prolong the TTL, so a replica removes expired keys
-        // late.
-        let live = incoming
-            .filter(|entry| is_live(entry) || db.observers.is_replica_slot(key.hashed.slot))
-            .and_then(|entry| entry.for_key(db, key));
-        let Some(entry) = live else {
-            if let Some(found) = found {
-                db.remove(key.hashed, found);
-            }
-            return Ok(());
-        };
-
-        let meta = entry.meta;
-        let metadata = Metadata {
-            expires_at_ms: meta.expires_at_ms,
-            raw: meta.raw,
-            attributes: entry.attributes,
-        };
-
-        // Most entries are replaced in their cell, so the next look-up need not search the index.
-        let key = &Key {
-            probable_entry: found.map_or(key.probable_entry, |found| db.handle(found)),
-            ..*key
-        };
-
-        let stats = AccessStats {
-            queue: meta.queue,
-            frequency: meta.frequency,
-            accessed_ms: meta.accessed_ms,
-        };
-        db.put_transferred(key, found, entry.value, metadata, stats, now_ms)?;
-        db.sweep_after_edit();
-        Ok(())
-    }
-
-    /// Takes the entry of another key of the slot. Without one, it removes the key and returns
-    /// false.
-    fn take_over(self, old_key: &[u8], now_ms: u64) -> Result<bool, ApplyError> {
-        let Self { db, key } = self;
-        let old_key = db.table.shard_map.key(old_key);
-        if old_key.slot != key.slot {
-            return Err(ApplyError::UnexpectedSlot(old_key.slot));
-        }
-
-        let room = db.room()?;
-        let detached = db
-            .peek(&old_key)
-            .and_then(|found| db.detach(&old_key, found, room));
-        let Some(detached) = detached else {
-            return Self { db, key }.put(None, now_ms).map(|()| false);
-        };
-
-        if let Some(journals) = db.observers.journals_mut() {
-            journals.note_whole(key.hashed.slot, key.bytes);
-        }
-        db.attach(key, db.peek(key), detached, false, now_ms)?;
-        Ok(true)
-    }
-
-    /// Writes bytes into an incoming string. Returns false if the key is no string of at least
-    /// `offset` bytes.
-    fn patch(self, offset: usize, bytes: &[u8], now_ms: u64) -> Result<bool, ApplyError> {
-        let Self { db, key } = self;
-        let is_long_enough = |found: &Found| {
-            db.string(*found)
-                .is_some_and(|string| string.len() >= offset)
-        };
-        let Some(found) = db.peek(key).filter(is_long_enough) else {
-            return Ok(false);
-        };
-        let Some(found) = db.expand(key, found)? else {
-            return Ok(false);
-        };
-        db.edit_string(key, Some(found), now_ms, |string| {
-            string.write_at(offset, bytes)
-        })?;
-        Ok(true)
-    }
-
-    /// Counts a read of an incoming entry. The key may have been removed or written since.
-    fn count_access(self, accessed_ms: u64, now_ms: u64) {
-        let Self { db, key } = self;
-        let Some(found) = db.peek(key) else { return };
-
-        let handle = db.handle(found);
-        let last_ms = accessed_ms.max(db.table.accessed_ms(handle));
-        db.touch(found, now_ms);
-        db.set_stamp(handle, db.table.clock.stamp_at(last_ms, now_ms));
-    }
-
-    /// Counts an access to an incoming entry, and sets its expiration. Returns false if the key
-    /// does not exist.
-    fn set_expiry(
-        self,
-        expires_at_ms: Option<u64>,
-        accessed_ms: u64,
-        now_ms: u64,
-    ) -> Result<bool, ApplyError> {
-        let Self { db, key } = self;
-        let Some(found) = db.peek(key) else {
-            return Ok(false);
-        };
-        db.touch(found, now_ms);
-        db.set_stamp(
-            db.handle(found),
-            db.table.clock.stamp_at(accessed_ms, now_ms),
-        );
-        if db.expires_at_ms(found) != expires_at_ms {
-            db.set_expiry(key, found, expires_at_ms)?;
-        }
-        Ok(true)
-    }
-}
-
-/// Whether a record patches a string at a large offset. Such a patch may grow the string, which
-/// reallocates all of it.
-fn is_long_patch(record: &Record<'_>) -> bool {
-    matches!(record, Record::Patch { offset, .. } if *offset >= LONG_VALUE_BYTES)
 }
 
 /// An incoming collection; `None` if it is empty.

@@ -14,6 +14,7 @@
 //! A full log never blocks a write.
 
 use std::collections::{HashSet, VecDeque};
+use std::mem::take;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
@@ -25,14 +26,22 @@ use crate::cpu;
 use crate::local_slot::LocalSlot;
 use crate::replication::changeset::{Changeset, ChangesetNumber, Segment, filtered, put_frame};
 use crate::replication::dirty_keys::KEY_OVERHEAD_BYTES;
-use crate::replication::record::Record;
+use crate::replication::record::{PART_BYTES, Record};
 use crate::replication::send_buffer::SLICE_BYTES;
 use crate::replication::send_buffer::{Piece, SendBuffer};
+use crate::value::ValueType;
+use crate::value::edit::EditRecord;
 use larder_base::slot::Slot;
 
 /// Length of the open changeset from which the log is dropped: a replica could not hold the atomic
 /// batch. A single change may be longer.
 pub(crate) const ATOMIC_BATCH_BYTES_MAX: usize = 64 << 20;
+/// Edits are recorded while the open changeset has less than this. Then their keys are listed, so
+/// that a long transaction does not fill the log.
+const EDITS_BYTES_MAX: usize = ATOMIC_BATCH_BYTES_MAX / 2;
+/// A longer key is listed whenever it changes, because only then can it be split into records.
+pub(crate) const RECORDED_KEY_BYTES_MAX: usize = PART_BYTES / 4;
+const RETAINED_EDIT_BYTES_MAX: usize = 4096;
 /// Larger buffers are not kept for the next changeset, because they would take the room of keys.
 const RETAINED_BYTES_MAX: usize = 64 * 1024;
 /// Bytes of changes for each slot that do not count towards `maxmemory`. They add up to 2 MiB on a
@@ -45,17 +54,6 @@ const ACCESS_BYTES_MAX: usize = 16 * 1024;
 const NOT_LOGGED: u64 = u64::MAX;
 /// Added to the changeset before a slot's first logged change, until that change.
 const UNCHANGED: u64 = 1 << 63;
-
-/// Expected time to seal the open changeset, which encodes the keys whose encoding was deferred.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum SealCost {
-    #[default]
-    Low,
-    /// Some elements of a large collection have changed. One of them may be huge.
-    Unknown,
-    /// A large collection is sent as a whole.
-    High,
-}
 
 /// The changes of one database in one shard. It exists only while another node replicates one of
 /// the slots.
@@ -77,18 +75,18 @@ pub(crate) struct ReplicationLog {
     accesses: Vec<u8>,
     /// The log has dropped its changes since its reader last sealed it.
     pub(super) has_gap: bool,
-    /// Whether `records` may have a renaming.
-    pub(super) has_renames: bool,
-    /// The changes before `records`. There are none except while the changeset is being sealed.
+    /// The buffer for the next edit.
+    edit_buffer: Vec<u8>,
+    /// The changes before `records`: long edits and, during a seal, long values, with those between.
     segments: Vec<Segment>,
-    segment_bytes: usize,
+    pub(super) segment_bytes: usize,
     /// The bytes that the compressed values of the open changeset would add if they were plain.
     pub(super) saved_bytes: usize,
-    /// Keys that are encoded when the changeset is sealed. Every collection with a tracker of the
-    /// log is listed here.
+    /// Keys that are encoded when the changeset is sealed.
     listed: HashSet<Box<[u8]>, RandomState>,
     listed_bytes: usize,
-    pub(super) seal_cost: SealCost,
+    /// A listed key is a large collection, whose encoding takes long.
+    pub(super) is_slow_to_seal: bool,
     /// Sealed changesets since the last one that ended an atomic batch.
     pub(super) batch_changesets: usize,
     sealed: VecDeque<Arc<Changeset>>,
@@ -193,7 +191,7 @@ impl ReplicationLog {
 
     /// Whether there are no changes since the last changeset was sealed.
     pub(super) fn is_open_changeset_empty(&self) -> bool {
-        self.records.is_empty() && self.listed.is_empty()
+        self.records.is_empty() && self.segments.is_empty() && self.listed.is_empty()
     }
 
     /// Approximate plain bytes of the changes that are not sealed yet. A replica with another
@@ -219,7 +217,9 @@ impl ReplicationLog {
     /// may have been overwritten since.
     pub(super) fn buffer_bytes(&self) -> usize {
         let sealed_bytes = self.sealed_bytes - self.shared_bytes.min(self.longest_bytes);
-        self.records.capacity() + self.accesses.capacity() + self.listed_bytes + sealed_bytes
+        let buffers = [&self.records, &self.accesses, &self.edit_buffer];
+        let open_bytes = buffers.map(Vec::capacity).iter().sum::<usize>() + self.segment_bytes;
+        open_bytes + self.listed_bytes + sealed_bytes
     }
 
     /// Bytes of the sealed changesets, without the longest one.
@@ -235,6 +235,8 @@ impl ReplicationLog {
         if let Some(kept) = filtered(&self.records, is_logged) {
             self.records = kept;
         }
+        self.segments = Segment::filter_all(&self.segments, is_logged);
+        self.segment_bytes = self.segments.iter().map(Segment::bytes).sum();
         for changeset in sealed.iter_mut() {
             *changeset = Arc::new(changeset.filtered(is_logged));
         }
@@ -260,7 +262,7 @@ impl ReplicationLog {
 
     /// Moves the records of reads into the open changeset. Returns whether there were any.
     pub(super) fn append_accesses(&mut self) -> bool {
-        let accesses = std::mem::take(&mut self.accesses);
+        let accesses = take(&mut self.accesses);
         // Reads are not worth the loss of the log.
         if !self.is_full() {
             let logged = filtered(&accesses, |slot| self.has_slot(slot));
@@ -282,6 +284,40 @@ impl ReplicationLog {
         }
     }
 
+    /// Takes a key off the list, because a record has brought its whole entry.
+    pub(super) fn unlist(&mut self, key: &[u8]) {
+        if self.listed.remove(key) {
+            self.listed_bytes -= key.len() + KEY_OVERHEAD_BYTES;
+        }
+    }
+
+    /// Whether a replica has the present entry of a key once it has the records until now, so that
+    /// further ones can build on it.
+    pub(crate) fn has_sent(&self, slot: LocalSlot, key: &[u8]) -> bool {
+        self.has_slot(slot) && key.len() <= RECORDED_KEY_BYTES_MAX && !self.lists(key)
+    }
+
+    /// Begins the record of an edit, if replicas can take it.
+    #[inline(never)]
+    pub(crate) fn begin_edit(
+        &mut self,
+        slot: LocalSlot,
+        key: &[u8],
+        value_type: ValueType,
+    ) -> Option<EditRecord> {
+        let bytes_max = EDITS_BYTES_MAX.saturating_sub(self.unsealed_bytes());
+        self.has_sent(slot, key)
+            .then(|| EditRecord::new(value_type, take(&mut self.edit_buffer), bytes_max))
+    }
+
+    /// Keeps the buffer of an edit for the next one.
+    pub(crate) fn recycle(&mut self, edit: EditRecord) {
+        let buffer = edit.into_buffer();
+        if buffer.capacity() <= RETAINED_EDIT_BYTES_MAX {
+            self.edit_buffer = buffer;
+        }
+    }
+
     pub(super) fn listed(&self) -> impl Iterator<Item = &[u8]> {
         self.listed.iter().map(|name| &**name)
     }
@@ -289,12 +325,11 @@ impl ReplicationLog {
     /// Takes all listed keys.
     pub(super) fn take_listed(&mut self) -> Vec<Box<[u8]>> {
         self.listed_bytes = 0;
-        std::mem::take(&mut self.listed).into_iter().collect()
+        take(&mut self.listed).into_iter().collect()
     }
 
-    /// Appends the records of a key whose encoding was deferred ([`Self::list`]). The caller must
-    /// seal or drop the changeset before it releases the shard's lock.
-    pub(super) fn put_listed(&mut self, slot: LocalSlot, records: SendBuffer) {
+    /// Appends the records of a listed key, or of a long edit.
+    pub(super) fn put_pieces(&mut self, slot: LocalSlot, records: SendBuffer) {
         for piece in records.into_pieces() {
             if let Piece::Shared(entry, _) = &piece {
                 self.saved_bytes += entry.saved_bytes();
@@ -330,7 +365,7 @@ impl ReplicationLog {
     /// Seals the open changeset, and drops the oldest changesets beyond `sealed_bytes_max`.
     pub(super) fn seal(&mut self, sealed_bytes_max: usize) -> Arc<Changeset> {
         let ends_batch = self.listed.is_empty();
-        let mut segments = std::mem::take(&mut self.segments);
+        let mut segments = take(&mut self.segments);
         if !self.records.is_empty() {
             segments.reserve_exact(1);
             segments.push(Segment::Frames(self.take_records()));
@@ -350,11 +385,10 @@ impl ReplicationLog {
         });
 
         self.open_changeset = self.open_changeset.next();
-        self.has_renames = false;
         self.segment_bytes = 0;
         self.saved_bytes = 0;
         if ends_batch {
-            self.seal_cost = SealCost::Low;
+            self.is_slow_to_seal = false;
             self.batch_changesets = 0;
         } else {
             // The keys that are still listed follow in the next changeset.
@@ -378,7 +412,7 @@ impl ReplicationLog {
         // A large buffer goes with its changeset, which saves the copy. A small one is reused
         // without growing again.
         if self.records.capacity() > RETAINED_BYTES_MAX {
-            let mut records = std::mem::take(&mut self.records);
+            let mut records = take(&mut self.records);
             records.shrink_to_fit();
             return records.into();
         }
@@ -416,8 +450,7 @@ impl ReplicationLog {
         self.sealed.len() < before
     }
 
-    /// Drops all changes, so that every replica must copy its slots again. The caller must have
-    /// taken the listed keys.
+    /// Drops all changes, so that every replica must copy its slots again.
     pub(crate) fn drop_changesets(&mut self) {
         self.clear_listed();
         self.records = Vec::new();
@@ -438,7 +471,7 @@ impl ReplicationLog {
     fn clear_listed(&mut self) {
         self.listed = HashSet::default();
         self.listed_bytes = 0;
-        self.seal_cost = SealCost::Low;
+        self.is_slow_to_seal = false;
     }
 
     /// Records that all logged slots were emptied at once. `slot_at` is

@@ -7,14 +7,15 @@
 //!   3 clear   slot (2 bytes, little-endian)                 the slot is empty
 //!   4 first   metadata · slot (2 bytes) · key bytes · value bytes · part bytes · part
 //!   5 part    part bytes · part
-//!   6 patch   key bytes · key · offset · bytes · new bytes   the string has these bytes from the offset on
+//!   6 copy    key bytes · key · key bytes · new key · memory of the entry   both keys have the same slot
 //!   7 expiry  key bytes · key · expiration (0: none) · last access
 //!   8 checkpoint  slot (2 bytes) · id (8 bytes) · time (8 bytes) · 1 if it trims the journal, else 0
 //!   9 access  key bytes · key · last access
 //!  10 rename  key bytes · key · key bytes · new key         both keys have the same slot
 //! metadata  flags (bit 0 raw · bit 1 expires · bits 2–3 queue · bits 4–5 frequency · bit 6 attributes)
 //!           · body (0 string · 1 to 6 packed encoding · 16 value in DUMP's format · 17 compressed ·
-//!           32 a part of a collection, plus 1 for the first and 2 for the last · 36 changed elements of one)
+//!           32 a part of a collection, plus 1 for the first and 2 for the last · 36 changed elements of one ·
+//!           37 an [edit](crate::value::edit) · 38 one that takes long)
 //!           · last access (8 bytes, little-endian) · expiration, if flagged
 //!           · bytes of the attributes · attributes, if flagged
 //! ```
@@ -54,7 +55,7 @@ const ABSENT: u8 = 2;
 const CLEAR: u8 = 3;
 const FIRST: u8 = 4;
 const PART: u8 = 5;
-const PATCH: u8 = 6;
+const COPY: u8 = 6;
 const EXPIRY: u8 = 7;
 const CHECKPOINT: u8 = 8;
 const ACCESS: u8 = 9;
@@ -74,6 +75,8 @@ const IS_FIRST: u8 = 1;
 const IS_LAST: u8 = 1 << 1;
 const PART_OF_MAX: u8 = PART_OF | IS_FIRST | IS_LAST;
 const DELTA_OF: u8 = PART_OF_MAX + 1;
+const EDIT: u8 = DELTA_OF + 1;
+const SLOW_EDIT: u8 = EDIT + 1;
 
 /// The format of a value's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,12 +97,17 @@ pub enum BodyKind {
     },
     /// Changed elements of a collection that was sent in parts, or is being sent.
     DeltaOf,
+    /// An [edit](crate::value::edit) of the key's present value.
+    Edit {
+        /// It may take some milliseconds.
+        is_slow: bool,
+    },
 }
 
 impl BodyKind {
-    /// Whether the bytes are a complete value.
-    pub fn is_whole(self) -> bool {
-        !matches!(self, Self::PartOf { .. } | Self::DeltaOf)
+    /// Whether the bytes belong to the first copy of a large collection.
+    pub fn is_of_copy(self) -> bool {
+        matches!(self, Self::PartOf { .. } | Self::DeltaOf)
     }
 
     fn number(self) -> u8 {
@@ -109,6 +117,7 @@ impl BodyKind {
             Self::Encoded => ENCODED,
             Self::Compressed => COMPRESSED,
             Self::DeltaOf => DELTA_OF,
+            Self::Edit { is_slow } => EDIT + u8::from(is_slow),
             Self::PartOf { is_first, is_last } => {
                 PART_OF | flag_if(is_first, IS_FIRST) | flag_if(is_last, IS_LAST)
             }
@@ -121,6 +130,9 @@ impl BodyKind {
             ENCODED => Ok(Self::Encoded),
             COMPRESSED => Ok(Self::Compressed),
             DELTA_OF => Ok(Self::DeltaOf),
+            EDIT | SLOW_EDIT => Ok(Self::Edit {
+                is_slow: number == SLOW_EDIT,
+            }),
             PART_OF..=PART_OF_MAX => {
                 let has = |flag: u8| number & flag != 0;
                 Ok(Self::PartOf {
@@ -175,11 +187,12 @@ pub enum Record<'a> {
     },
     /// Further bytes of a split entry.
     Part { part: &'a [u8] },
-    /// A string has these bytes from `offset` on, and may become longer.
-    Patch {
+    /// A copy of a key's entry, which takes about this memory, replaces that of another key in the
+    /// same slot.
+    Copy {
         key: &'a [u8],
-        offset: usize,
-        bytes: &'a [u8],
+        new_key: &'a [u8],
+        bytes: usize,
     },
     /// A key was accessed, and has this expiration or none. Time 0 is none.
     Expiry {
@@ -274,11 +287,15 @@ impl Record<'_> {
                 out.push(head(PART));
                 put_bytes(out, part);
             }
-            Self::Patch { key, offset, bytes } => {
-                out.push(head(PATCH));
+            Self::Copy {
+                key,
+                new_key,
+                bytes,
+            } => {
+                out.push(head(COPY));
                 put_bytes(out, key);
-                put_varint(out, *offset as u64);
-                put_bytes(out, bytes);
+                put_bytes(out, new_key);
+                put_varint(out, *bytes as u64);
             }
             Self::Expiry {
                 key,
@@ -364,15 +381,11 @@ impl<'a> Record<'a> {
             PART => Self::Part {
                 part: input.bytes(PART_BYTES)?,
             },
-            PATCH => {
-                let key = input.bytes(PART_BYTES)?;
-                let offset = input.length(BODY_BYTES_MAX)?;
-                Self::Patch {
-                    key,
-                    offset,
-                    bytes: input.bytes(PART_BYTES)?,
-                }
-            }
+            COPY => Self::Copy {
+                key: input.bytes(PART_BYTES)?,
+                new_key: input.bytes(PART_BYTES)?,
+                bytes: input.length(i64::MAX.cast_unsigned() / 2)?,
+            },
             EXPIRY => {
                 let key = input.bytes(PART_BYTES)?;
                 let expires_at_ms = input.varint()?;
@@ -623,10 +636,10 @@ mod tests {
                 part: value,
             },
             Record::Part { part: value },
-            Record::Patch {
+            Record::Copy {
                 key,
-                offset: value_bytes,
-                bytes: value,
+                new_key: value,
+                bytes: value_bytes,
             },
             Record::Expiry {
                 key,

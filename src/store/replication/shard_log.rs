@@ -14,7 +14,7 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::guard::ShardGuard;
 use crate::local_slot::LocalSlot;
 use crate::replication::changeset::{Changeset, ChangesetNumber};
-use crate::replication::log::{ReplicationLog, SealCost};
+use crate::replication::log::ReplicationLog;
 use crate::shard::{ONLY_DB, Shard};
 
 /// The backlog of a node may take `maxmemory` divided by this, within the next two bounds.
@@ -35,7 +35,8 @@ impl Keyspace {
 
 impl ShardGuard<'_> {
     /// Logs the changes of slots from now on. Returns the first changeset with them: a new
-    /// replica has all earlier ones. Call it again for each further replica of a slot.
+    /// replica must have all earlier ones and nothing of this one, because an edit must not be
+    /// applied twice. Call it again for each further replica of a slot.
     pub fn log_slots(&mut self, slots: &[LocalSlot]) -> ChangesetNumber {
         let number = self.number();
         let first_changeset = self.next_changeset;
@@ -47,7 +48,6 @@ impl ShardGuard<'_> {
             Box::new(ReplicationLog::new(number, slot_count, first_changeset))
         });
         let open_changeset = log.open_changeset;
-        let has_other_replica = slots.iter().any(|&slot| log.has_slot(slot));
         log.drop_unlogged_changes();
         for &slot in slots {
             log.add_slot(slot);
@@ -56,9 +56,6 @@ impl ShardGuard<'_> {
             for &slot in slots {
                 journals.note_replica(slot);
             }
-        }
-        if has_other_replica && let Some(mut writer) = db.log_writer() {
-            writer.stop_unrepeatable_trackers();
         }
         open_changeset
     }
@@ -131,11 +128,10 @@ impl Shard {
         self.log().map(|log| log.open_changeset)
     }
 
-    /// Expected time of the next [seal](ShardGuard::seal).
-    pub fn seal_cost(&self) -> SealCost {
+    /// Whether the next [seal](ShardGuard::seal) encodes a large collection as a whole.
+    pub fn is_slow_to_seal(&self) -> bool {
         self.log()
-            .filter(|log| !log.is_open_changeset_empty())
-            .map_or(SealCost::Low, |log| log.seal_cost)
+            .is_some_and(|log| log.is_slow_to_seal && !log.is_open_changeset_empty())
     }
 
     /// Number of the changeset that has the last change of a slot. `None` if no node

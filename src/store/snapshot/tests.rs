@@ -14,6 +14,7 @@ use crate::snapshot::records::RecordBuffer;
 use crate::snapshot::walk::{SnapshotWalk, WalkInterrupted, WalkStep};
 use crate::value::Thresholds;
 use crate::value::digest::of_value;
+use crate::value::edit::Editor;
 use crate::value::rdb::{self, Dialect, RdbReader, kind, opcode};
 use crate::value::set::Set;
 use larder_base::rng::Rng;
@@ -46,7 +47,7 @@ fn set_string(db: &mut Db, name: &[u8], bytes: &[u8]) {
 
 fn add_members(db: &mut Db, name: &[u8], members: std::ops::Range<u64>) {
     let key = db.table.shard_map.key(name);
-    let add = |set: &mut Set| {
+    let add = |set: &mut Editor<'_, Set>| {
         for member in members {
             set.add(
                 format!("member:{member}").as_bytes(),

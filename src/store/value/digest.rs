@@ -108,8 +108,15 @@ fn for_each_element(value: ValueRef<'_>, now_ms: u64, mut visit: impl FnMut(u64,
             field.with_bytes(|field| value.with_bytes(|value| visit(0, field, value)));
         }),
         ValueRef::Stream(stream) => {
-            for (id, node) in stream.entries().nodes() {
-                visit(id.ms, &id.seq.to_le_bytes(), node.as_pack().bytes());
+            // Each node divides the entries by its own thresholds.
+            let all = stream.entries();
+            let mut entries = all.cursor(StreamId::MIN, StreamId::MAX, Direction::Forward);
+            while let Some(id) = entries.next_id() {
+                let mut number = of_bytes(0, 0, &id.to_bytes());
+                while let Some((field, value)) = entries.pair() {
+                    field.with_bytes(|field| value.with_bytes(|value| visit(number, field, value)));
+                    number = number.wrapping_add(1);
+                }
             }
         }
     }

@@ -17,8 +17,6 @@ use crate::replication::dirty_keys::DirtyKeys;
 /// The purpose of a tracker. A collection has at most one of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tracker {
-    /// The replication log, until it seals its open changeset.
-    Log,
     /// A migration or the first copy to a replica, until its end.
     Copy,
     /// A Redis that replicates this server, until its connection ends.
@@ -26,7 +24,7 @@ pub enum Tracker {
 }
 
 impl Tracker {
-    pub const ALL: [Self; 3] = [Self::Log, Self::Copy, Self::Redis];
+    pub const ALL: [Self; 2] = [Self::Copy, Self::Redis];
 }
 
 /// The trackers of a collection, each with its record of the changes. There are usually none, so

@@ -24,6 +24,7 @@
 pub mod compressed;
 pub mod digest;
 pub(crate) mod dirty_elements;
+pub mod edit;
 pub mod hash;
 pub mod hash_table;
 pub mod hll;
@@ -492,15 +493,6 @@ impl Value {
                     dirty.stop_tracking(tracker);
                 }
             }
-        }
-    }
-
-    /// The current tracker with this purpose, if there is one.
-    pub(crate) fn tracker(&mut self, tracker: Tracker) -> Option<TrackerId> {
-        match self {
-            Self::List(list) => list.chunks_mut()?.trackers.tracker(tracker),
-            Self::Stream(stream) => stream.tracker(tracker),
-            other => other.dirty_elements()?.tracker(tracker),
         }
     }
 

@@ -5,6 +5,7 @@ mod clock_skew;
 mod compression;
 mod console;
 mod demo;
+mod edits;
 mod events;
 mod forecasts;
 mod full_nodes;

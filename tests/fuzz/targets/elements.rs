@@ -12,6 +12,7 @@ use larder::store::compression::Mode;
 use larder::store::db::collections::EditOutcome;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::{Keyspace, PendingWork};
+use larder::store::value::edit::{Editable, Editor};
 use larder::store::value::hash::Hash;
 use larder::store::value::list::{List, ListEnd};
 use larder::store::value::listpack::Element;
@@ -45,7 +46,7 @@ pub fn run(input: &[u8]) {
             continue;
         };
         let position = usize::from(*position);
-        edit(&keyspace, b"list", |list: &mut List| {
+        edit(&keyspace, b"list", |list: &mut Editor<'_, List>| {
             edit_list(
                 list,
                 &mut models.list,
@@ -56,7 +57,7 @@ pub fn run(input: &[u8]) {
             );
             check_list(list, &models.list);
         });
-        edit(&keyspace, b"hash", |hash: &mut Hash| {
+        edit(&keyspace, b"hash", |hash: &mut Editor<'_, Hash>| {
             let name = vec![position as u8 % 16];
             if kind % 4 == 3 {
                 assert_eq!(
@@ -79,7 +80,7 @@ pub fn run(input: &[u8]) {
     }
 }
 
-fn edit<T: Typed>(keyspace: &Keyspace, name: &[u8], how: impl FnOnce(&mut T)) {
+fn edit<T: Editable>(keyspace: &Keyspace, name: &[u8], how: impl FnOnce(&mut Editor<'_, T>)) {
     let key = keyspace.shard_map().key(name);
     keyspace.with_slot(key.slot, |db, _| {
         let found = db.find(&key, NOW_MS);
@@ -92,7 +93,7 @@ fn edit<T: Typed>(keyspace: &Keyspace, name: &[u8], how: impl FnOnce(&mut T)) {
 }
 
 fn edit_list(
-    list: &mut List,
+    list: &mut Editor<'_, List>,
     model: &mut VecDeque<Vec<u8>>,
     kind: u8,
     position: usize,

@@ -2,13 +2,14 @@
 //! compare their copies.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster_node::replication::changesets::{self, ChangesetPart};
 use larder::cluster_node::replication::checksum::key_checksums;
 use larder::config::Config;
 use larder::store::entry::Queue;
-use larder::store::replication::changeset::ChangesetNumber;
+use larder::store::replication::changeset::{ChangesetNumber, ChangesetReader};
 use larder::store::replication::export::SlotExport;
 use larder::store::replication::incoming::IncomingSlots;
 use larder::store::replication::journal::Checkpoint;
@@ -105,10 +106,10 @@ fn all_kinds_of_records_are_frozen() {
             },
             trims: true,
         },
-        Record::Patch {
+        Record::Copy {
             key: b"k",
-            offset: 200,
-            bytes: b"vv",
+            new_key: b"n",
+            bytes: 200,
         },
         Record::Expiry {
             key: b"k",
@@ -208,6 +209,44 @@ fn changes_of_large_collections_are_frozen() {
         }
     }
     check_messages("delta", &written, meaning);
+}
+
+#[test]
+fn edits_are_frozen() {
+    const COMMANDS: &str = "\
+        SET k 0123456789; SETRANGE k 2 ab; APPEND k c; DEL k;\
+        RPUSH k a b c d e f g h; LPUSH k x y; RPOP k; LPOP k 2; LTRIM k 1 4; LSET k -1 z;\
+        LINSERT k AFTER c w; LREM k -1 w; DEL k;\
+        SADD k a; SADD k b; SREM k a; DEL k;\
+        ZADD k 1 a 2 b; ZINCRBY k 0.5 c; ZREM k a; ZPOPMIN k; DEL k;\
+        HSET k a 1; HSET k b 2; HINCRBY k a 1; HPEXPIRE k 9000 FIELDS 1 a;\
+        HSETEX k PX 5000 FIELDS 1 c 3; HDEL k b; DEL k;\
+        XADD k 1 a 1; XADD k 2 a 2; XADD k MAXLEN 2 3 a 3; XGROUP CREATE k g 0;\
+        XREADGROUP GROUP g c COUNT 1 STREAMS k >; XACK k g 2; XDEL k 2; XSETID k 9;\
+        XGROUP DELCONSUMER k g c; XGROUP DESTROY k g";
+
+    let mut server = new_server();
+    let hub = Arc::clone(&server.hub);
+    let key = hub.keyspace.shard_map().key(b"k");
+    hub.keyspace.lock(key.shard).log_slots(&[key.hashed.slot]);
+
+    let mut written = Vec::new();
+    for command in COMMANDS.split(';').map(str::trim) {
+        assert!(!server.line(command).is_error(), "{command}");
+        let changeset = hub.keyspace.lock(key.shard).seal().expect("a change");
+        let mut reader = ChangesetReader::new(changeset, None, hub.keyspace.shard_map());
+        reader.read(Some, |_, record| {
+            if let Ok((Record::Entry { meta, value, .. }, _)) = Record::decode(record)
+                && matches!(meta.body, BodyKind::Edit { .. })
+            {
+                written.push(value.to_vec());
+            }
+            true
+        });
+    }
+    check_messages("edit", &written, |edit| {
+        Some(edit.escape_ascii().to_string())
+    });
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use anyhow::bail;
 use redis_protocol::resp2::types::OwnedFrame;
 
-use larder_command::data::access::thresholds;
 use larder_config::{Config, param};
+use larder_hub::thresholds::thresholds;
 use larder_redis_client::connection::{ServerConnection, text_of};
 use larder_redis_client::endpoint::ServerTarget;
 

@@ -8,7 +8,6 @@ use super::share::Share;
 use crate::task_yield::LOCK_WAIT;
 use larder_store::keyspace::guard::ShardGuard;
 use larder_store::replication::changeset::ChangesetNumber;
-use larder_store::replication::log::SealCost;
 use larder_store::shard_set::ShardSet;
 
 /// Replicas lag once the backlog exceeds its bound divided by this, because a bulk load can fill it
@@ -55,7 +54,7 @@ impl Share {
             if has_reads {
                 guard.log_accesses();
             }
-            if guard.seal_cost() > SealCost::Low {
+            if guard.is_slow_to_seal() {
                 left.long.insert(shard);
             } else if guard.seal().is_some_and(|changeset| !changeset.ends_batch) {
                 left.unfinished.insert(shard);

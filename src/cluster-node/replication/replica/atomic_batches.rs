@@ -25,11 +25,13 @@ use larder_cluster_rules::slot_set::SlotSet;
 use larder_hub::Hub;
 use larder_hub::memory::allocator::with_reused_pages;
 use larder_hub::memory::clients::ArrivingChange;
+use larder_hub::thresholds::thresholds;
 use larder_store::compression::Dictionary;
 use larder_store::keyspace::ExpiryPause;
 use larder_store::replication::changeset::ChangesetNumber;
 use larder_store::replication::incoming::{ApplyError, IncomingSlots, LostKey, RECORDS_PER_STEP};
 use larder_store::replication::record::Record;
+use larder_store::value::Thresholds;
 
 /// Bytes of changes that are applied without a pause.
 const BYTES_PER_TURN: usize = 64 * 1024;
@@ -81,6 +83,7 @@ pub(super) struct Applied {
 pub(super) struct BatchQueue<'a> {
     hub: &'a Arc<Hub>,
     ownership: &'a SlotOwnership,
+    thresholds: Thresholds,
     batches: VecDeque<AtomicBatch>,
     /// Present once the first batch has begun.
     incoming: Option<IncomingSlots>,
@@ -100,6 +103,7 @@ impl<'a> BatchQueue<'a> {
         Self {
             hub,
             ownership,
+            thresholds: thresholds(&hub.config.load()),
             batches: VecDeque::new(),
             incoming: None,
             records: Bytes::new(),
@@ -256,6 +260,7 @@ impl<'a> BatchQueue<'a> {
             .insert(IncomingSlots::of_hidden(batch.slots.all.iter().copied()));
         incoming.set_clock_offset(batch.primary_ms, batch.received_ms);
         incoming.dictionary = batch.dictionary.take();
+        incoming.thresholds = self.thresholds;
 
         let is_short = batch.chunks.is_empty() && changes <= RECORDS_PER_STEP;
         let now_ms = self.hub.clock.wall_ms();

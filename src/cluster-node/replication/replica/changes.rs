@@ -41,6 +41,7 @@ use crate::transport::stream_link::StreamLink;
 use larder_base::slot::Slot;
 use larder_cluster_rules::id::NodeProcess;
 use larder_cluster_rules::slot_set::SlotSet;
+use larder_hub::cluster::counters::increment;
 use larder_hub::memory::clients::ArrivingChange;
 use larder_store::compression::{Dictionary, DictionaryName};
 use larder_store::keyspace::Keyspace;
@@ -464,6 +465,13 @@ impl ReplicaReceiver {
         let mut bytes = lost_bytes(&stream.missing);
         let mut broken = Vec::new();
         for key in stream.applied.lost_keys.drain(..) {
+            // Each further edit misses the key, too. The primary confirms a lost key before it
+            // sends it, so its repair will have this edit.
+            if stream.missing.contains(&key) {
+                continue;
+            }
+
+            increment(&self.hub.cluster.counters.unfit_changes);
             bytes += lost_bytes(std::slice::from_ref(&key));
             if bytes <= MISSING_MAX_BYTES {
                 stream.missing.push(key);

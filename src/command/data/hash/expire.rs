@@ -27,6 +27,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
+use larder_store::value::edit::Editor;
 use larder_store::value::hash::Hash;
 
 /// Rows of the command table.
@@ -177,7 +178,7 @@ fn parse_condition_and_fields(words: Args<'_>) -> Result<(ExpireCondition, Args<
 /// Sets the expiration time of a field if the condition holds. A time in the past deletes the
 /// field.
 fn set_field_expiry(
-    hash: &mut Hash,
+    hash: &mut Editor<'_, Hash>,
     field: &[u8],
     condition: ExpireCondition,
     expires_at_ms: u64,

@@ -20,6 +20,7 @@ use larder_resp::reply_schema::Schema;
 use larder_store::db::ExpiryUpdate;
 use larder_store::db::collections::{EditOutcome, KeyOutcome};
 use larder_store::value::Thresholds;
+use larder_store::value::edit::Editor;
 use larder_store::value::hash::Hash;
 
 /// Rows of the command table.
@@ -231,7 +232,12 @@ impl<'a> HsetexRequest<'a> {
     }
 
     /// Sets the fields if the conditions hold, and returns whether it did.
-    fn apply(&self, hash: &mut Hash, thresholds: &Thresholds, now_ms: u64) -> EditOutcome<bool> {
+    fn apply(
+        &self,
+        hash: &mut Editor<'_, Hash>,
+        thresholds: &Thresholds,
+        now_ms: u64,
+    ) -> EditOutcome<bool> {
         let exists = |field: &[u8]| hash.as_ref().get(field, now_ms).is_some();
         // A missing key arrives as an empty hash.
         let key_holds = self

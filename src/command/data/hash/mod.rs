@@ -25,6 +25,7 @@ use larder_resp::reply::Reply;
 use larder_store::db::Found;
 use larder_store::db::collections::{EditOutcome, KeyOutcome};
 use larder_store::key::Key;
+use larder_store::value::edit::Editor;
 use larder_store::value::hash::Hash;
 use larder_store::value::{Thresholds, ValueType};
 
@@ -129,7 +130,7 @@ fn edit_hash<R>(
     cx: &mut Cx<'_>,
     key: &Key<'_>,
     create: CreateMissing,
-    edit: impl FnOnce(&mut Hash, &Thresholds) -> EditOutcome<R>,
+    edit: impl FnOnce(&mut Editor<'_, Hash>, &Thresholds) -> EditOutcome<R>,
 ) -> Result<Option<(R, KeyOutcome)>, Error> {
     let found = cx.data.find(key);
     if found.is_none() && create == CreateMissing::No {
@@ -145,7 +146,7 @@ fn edit_entry<R>(
     cx: &mut Cx<'_>,
     key: &Key<'_>,
     found: Option<Found>,
-    edit: impl FnOnce(&mut Hash, &mut Reply) -> EditOutcome<R>,
+    edit: impl FnOnce(&mut Editor<'_, Hash>, &mut Reply) -> EditOutcome<R>,
 ) -> Result<(R, KeyOutcome), Error> {
     let expansion_bytes = found.and_then(|found| cx.data.db(key).expansion_bytes(found));
     if let Some(bytes) = expansion_bytes {
@@ -171,7 +172,7 @@ fn edit_entry<R>(
 fn edit_replying<R>(
     cx: &mut Cx<'_>,
     key: &Key<'_>,
-    edit: impl FnOnce(&mut Hash, &mut Reply) -> EditOutcome<R>,
+    edit: impl FnOnce(&mut Editor<'_, Hash>, &mut Reply) -> EditOutcome<R>,
 ) -> Result<Option<(R, KeyOutcome)>, Error> {
     let Some(found) = cx.data.find_for_update(key) else {
         return Ok(None);

@@ -17,6 +17,7 @@ use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::{EditOutcome, KeyOutcome};
 use larder_store::key::Key;
+use larder_store::value::edit::Editor;
 use larder_store::value::set::Set;
 use larder_store::value::small_bytes::SmallBytes;
 
@@ -106,7 +107,7 @@ fn pop(
     let edited = cx
         .data
         .db(key)
-        .edit_value(key, Some(found), cx.now_ms, |set: &mut Set| {
+        .edit_value(key, Some(found), cx.now_ms, |set: &mut Editor<'_, Set>| {
             let len = set.as_ref().len();
             let popped = count.unwrap_or(1).min(len);
             if count.is_some() {
@@ -120,7 +121,7 @@ fn pop(
                 if !reply.enforce_limit(mark) {
                     return EditOutcome::unchanged(0);
                 }
-                *set = Set::new();
+                set.clear();
                 return EditOutcome::changed(popped);
             }
 

@@ -240,13 +240,15 @@ fn xadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
 
     let key = cx.data.key(&args[1]);
-    let edited = cx.edit::<BoxedStream, _>(&key, options.create, |stream, thresholds| {
-        let log = stream.entries_mut();
-        match log.add(options.id, pairs(args, fields_at), thresholds) {
-            Ok(id) => EditOutcome::changed(Ok((id, options.trim.map_or(0, |trim| log.trim(trim))))),
-            Err(error) => EditOutcome::unchanged(Err(error)),
-        }
-    })?;
+    let edited =
+        cx.edit::<BoxedStream, _>(&key, options.create, |stream, thresholds| {
+            match stream.add(options.id, pairs(args, fields_at), thresholds) {
+                Ok(id) => {
+                    EditOutcome::changed(Ok((id, options.trim.map_or(0, |trim| stream.trim(trim)))))
+                }
+                Err(error) => EditOutcome::unchanged(Err(error)),
+            }
+        })?;
     let Some((outcome, _)) = edited else {
         cx.reply.null();
         return Ok(());
@@ -279,7 +281,7 @@ fn xtrim(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let trim = parse_options(cx, args, false)?.trim.ok_or(Error::Syntax)?;
     let key = cx.data.key(&args[1]);
     let edited = cx.edit::<BoxedStream, _>(&key, CreateMissing::No, |stream, _| {
-        let removed = stream.entries_mut().trim(trim);
+        let removed = stream.trim(trim);
         EditOutcome::changed_if(removed > 0, removed)
     })?;
     let removed = edited.map_or(0, |(removed, _)| removed);

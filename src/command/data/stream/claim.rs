@@ -20,6 +20,7 @@ use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
+use larder_store::value::edit::GroupEditor;
 use larder_store::value::stream::{
     ConsumerGroup as Readers, ConsumerId, EntryCursor, Nack, StreamEntries, StreamId,
 };
@@ -182,7 +183,7 @@ impl ClaimOutcome {
 /// Assigns an entry to the consumer and writes it.
 fn claim_entry(
     reply: &mut Reply,
-    group: &mut Readers,
+    group: &mut GroupEditor<'_, '_>,
     id: StreamId,
     cursor: &mut EntryCursor<'_>,
     nack: Option<Nack>,
@@ -201,9 +202,7 @@ fn claim_entry(
             consumer,
         },
     );
-    if let Some(consumer) = group.consumer_mut(consumer) {
-        consumer.active_ms = Some(claim.now_ms);
-    }
+    group.set_active(consumer, claim.now_ms);
 
     if claim.just_id {
         write_id(reply, id);
@@ -220,7 +219,11 @@ fn claim_entry(
 fn edit_claims(
     cx: &mut Cx<'_>,
     args: Args<'_>,
-    claim: impl FnOnce(&mut Reply, &StreamEntries, &mut Readers) -> Result<ClaimOutcome, Error>,
+    claim: impl FnOnce(
+        &mut Reply,
+        &StreamEntries,
+        &mut GroupEditor<'_, '_>,
+    ) -> Result<ClaimOutcome, Error>,
 ) -> Result<(), Error> {
     let group = &args[2];
     let key = cx.data.key(&args[1]);
@@ -271,7 +274,7 @@ fn parse_xclaim(
 fn claim_ids(
     reply: &mut Reply,
     log: &StreamEntries,
-    group: &mut Readers,
+    group: &mut GroupEditor<'_, '_>,
     consumer: &[u8],
     ids: impl Iterator<Item = StreamId>,
     claim: &ClaimOptions,
@@ -341,7 +344,7 @@ fn xautoclaim(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn claim_from(
     reply: &mut Reply,
     log: &StreamEntries,
-    group: &mut Readers,
+    group: &mut GroupEditor<'_, '_>,
     consumer: &[u8],
     start: StreamId,
     count: usize,

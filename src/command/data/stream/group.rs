@@ -14,7 +14,8 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
-use larder_store::value::stream::{self, Stream, StreamMeta};
+use larder_store::value::edit::{Editor, GroupEditor};
+use larder_store::value::stream::StreamMeta;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("xgroup", SUBCOMMANDS)
@@ -141,7 +142,7 @@ fn edit<R>(
     cx: &mut Cx<'_>,
     args: Args<'_>,
     create: CreateMissing,
-    edit: impl FnOnce(&mut Stream) -> EditOutcome<Result<R, Error>>,
+    edit: impl FnOnce(&mut Editor<'_, BoxedStream>) -> EditOutcome<Result<R, Error>>,
 ) -> Result<R, Error> {
     let key = cx.data.key(&args[2]);
     let edited =
@@ -157,7 +158,7 @@ fn edit<R>(
 fn edit_group<R>(
     cx: &mut Cx<'_>,
     args: Args<'_>,
-    edit_it: impl FnOnce(&mut stream::ConsumerGroup, &StreamMeta) -> EditOutcome<Result<R, Error>>,
+    edit_it: impl FnOnce(&mut GroupEditor<'_, '_>, &StreamMeta) -> EditOutcome<Result<R, Error>>,
 ) -> Result<R, Error> {
     let key = &args[2];
     let group = &args[3];
@@ -185,11 +186,12 @@ fn create(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             b"$" => Ok(meta.last_id),
             text => parse_id(text),
         };
-        let group = match last_id {
-            Ok(last_id) => stream::ConsumerGroup::new(last_id, options.entries_read_of(meta)),
+        let last_id = match last_id {
+            Ok(last_id) => last_id,
             Err(error) => return EditOutcome::unchanged(Err(error)),
         };
-        if stream.add_group(&args[3], group) {
+        let entries_read = options.entries_read_of(meta);
+        if stream.add_group(&args[3], last_id, entries_read) {
             EditOutcome::changed(Ok(()))
         } else {
             EditOutcome::unchanged(Err(Error::Fixed(

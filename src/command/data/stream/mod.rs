@@ -26,8 +26,9 @@ use larder_resp::reply::Reply;
 use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::{EditOutcome, KeyOutcome};
 use larder_store::key::Key;
+use larder_store::value::edit::{Editor, GroupEditor};
 use larder_store::value::stream::{
-    ConsumerGroup, ConsumerId, EntryCursor, IdText, Stream, StreamEntries, StreamId,
+    ConsumerId, EntryCursor, IdText, Stream, StreamEntries, StreamId,
 };
 use std::borrow::Cow;
 
@@ -116,25 +117,23 @@ fn pairs(args: Args<'_>, index: usize) -> impl ExactSizeIterator<Item = (&[u8], 
 fn edit<R>(
     data: &mut Data<'_>,
     key: &Key<'_>,
-    edit: impl FnOnce(&mut Stream) -> EditOutcome<R>,
+    edit: impl FnOnce(&mut Editor<'_, BoxedStream>) -> EditOutcome<R>,
 ) -> Result<(R, KeyOutcome), Error> {
     let found = data.find_for_update(key);
     let now_ms = data.now_ms();
     data.db(key)
-        .edit_value::<BoxedStream, R>(key, found, now_ms, |stream| edit(stream))
+        .edit_value::<BoxedStream, R>(key, found, now_ms, edit)
         .map_err(edit_error)
 }
 
 /// Finds or creates a consumer, and returns whether it was created.
 fn consumer_or_new(
-    group: &mut ConsumerGroup,
+    group: &mut GroupEditor<'_, '_>,
     name: &[u8],
     now_ms: u64,
 ) -> Option<(ConsumerId, bool)> {
     if let Some(consumer) = group.find_consumer(name) {
-        if let Some(consumer) = group.consumer_mut(consumer) {
-            consumer.seen_ms = now_ms;
-        }
+        group.set_seen(consumer, now_ms);
         return Some((consumer, false));
     }
     group

@@ -16,6 +16,7 @@ use larder_resp::error::Error;
 use larder_resp::reply::Reply;
 use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
+use larder_store::value::edit::GroupEditor;
 use larder_store::value::stream::{Consumer, ConsumerGroup as Readers, Nack, StreamId};
 
 /// Rows of the command table.
@@ -96,7 +97,7 @@ fn xack(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 /// Acknowledges all IDs, or none if one of them is invalid.
-fn acknowledge(group: &mut Readers, ids: Args<'_>) -> Result<usize, Error> {
+fn acknowledge(group: &mut GroupEditor<'_, '_>, ids: Args<'_>) -> Result<usize, Error> {
     if let Some(error) = ids.iter().find_map(|id| parse_id(id).err()) {
         return Err(error);
     }

@@ -26,8 +26,9 @@ use larder_resp::output::OutputMark;
 use larder_resp::reply::{Proto, Reply};
 use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
+use larder_store::value::edit::{Editor, GroupEditor};
 use larder_store::value::stream::{
-    ConsumerGroup as Readers, ConsumerId, Direction, IdText, Nack, Stream, StreamEntries, StreamId,
+    ConsumerId, Direction, IdText, Nack, Stream, StreamEntries, StreamId,
 };
 use smallvec::SmallVec;
 
@@ -449,7 +450,7 @@ fn no_group_to_read(key: &[u8], group: &[u8]) -> Error {
 /// A read without entries does not count as a change, which would wake the clients that are blocked
 /// on the stream.
 fn read_group(
-    stream: &mut Stream,
+    stream: &mut Editor<'_, BoxedStream>,
     replies: &mut StreamReplies<'_>,
     request: &GroupRead<'_>,
 ) -> EditOutcome<ReadOutcome> {
@@ -483,7 +484,7 @@ fn read_group(
 fn write_new(
     reply: &mut Reply,
     log: &StreamEntries,
-    group: &mut Readers,
+    group: &mut GroupEditor<'_, '_>,
     consumer: ConsumerId,
     request: &GroupRead<'_>,
 ) -> usize {
@@ -511,11 +512,8 @@ fn write_new(
     }
     reply.close_array(mark, delivered);
 
-    if delivered > 0
-        && !request.no_ack
-        && let Some(consumer) = group.consumer_mut(consumer)
-    {
-        consumer.active_ms = Some(request.now_ms);
+    if delivered > 0 && !request.no_ack {
+        group.set_active(consumer, request.now_ms);
     }
     delivered
 }
@@ -525,7 +523,7 @@ fn write_new(
 fn write_pending(
     reply: &mut Reply,
     log: &StreamEntries,
-    group: &mut Readers,
+    group: &mut GroupEditor<'_, '_>,
     consumer: ConsumerId,
     after_id: StreamId,
     request: &GroupRead<'_>,

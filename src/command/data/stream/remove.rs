@@ -54,7 +54,7 @@ fn xdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             return EditOutcome::unchanged(Err(error));
         }
         let ids = args.from_index(2).iter().filter_map(|id| parse_id(id).ok());
-        let removed = ids.filter(|id| stream.entries_mut().delete(*id)).count();
+        let removed = ids.filter(|id| stream.delete(*id)).count();
         EditOutcome::changed_if(removed > 0, Ok(removed))
     })?;
     let removed = edited.map_or(Ok(0), |(removed, _)| removed)?;
@@ -132,10 +132,9 @@ fn xsetid(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let request = parse_xsetid(args)?;
     let key = cx.data.key(&args[1]);
     let edited = cx.edit::<BoxedStream, _>(&key, CreateMissing::No, |stream, _| {
-        let log = stream.entries_mut();
-        let outcome = check_xsetid(log, &request);
+        let outcome = check_xsetid(stream.entries(), &request);
         if outcome.is_ok() {
-            log.set_meta(
+            stream.set_meta(
                 request.last_id,
                 request.entries_added,
                 request.max_deleted_id,

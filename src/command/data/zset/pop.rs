@@ -19,6 +19,7 @@ use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
 use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
+use larder_store::value::edit::Editor;
 use larder_store::value::listpack::Element;
 use larder_store::value::zset::SortedSet;
 
@@ -221,9 +222,10 @@ fn pop(
     let key = cx.data.key(key);
     let mark = cx.begin_removal();
     let reply = &mut *cx.reply;
-    let popped = cx
-        .data
-        .edit(&key, CreateMissing::No, |set: &mut SortedSet| {
+    let popped = cx.data.edit(
+        &key,
+        CreateMissing::No,
+        |set: &mut Editor<'_, SortedSet>| {
             let len = set.len();
             let count = count.min(len);
             let span = if end == ZsetEnd::Min {
@@ -242,7 +244,8 @@ fn pop(
 
             set.remove_ranks(span);
             EditOutcome::changed_if(count > 0, count)
-        });
+        },
+    );
     let Some((count, key_outcome)) = popped.inspect_err(|_| cx.reply.truncate_to(mark))? else {
         return Ok(false);
     };

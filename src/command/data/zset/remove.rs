@@ -15,6 +15,7 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 use larder_store::db::collections::EditOutcome;
+use larder_store::value::edit::Editor;
 use larder_store::value::zset::{SortedSet, SortedSetRef};
 
 /// Rows of the command table.
@@ -109,7 +110,7 @@ fn remove(
     cx: &mut Cx<'_>,
     key: &[u8],
     event: &'static str,
-    remove: impl FnOnce(&mut SortedSet) -> usize,
+    remove: impl FnOnce(&mut Editor<'_, SortedSet>) -> usize,
 ) -> Result<(), Error> {
     let key = cx.data.key(key);
     let edited = cx.edit::<SortedSet, _>(&key, CreateMissing::No, |set, _| {

@@ -18,6 +18,7 @@ use crate::replication::log::ATOMIC_BATCH_BYTES_MAX;
 use crate::replication::record::{BodyKind, EntryMeta, PART_BYTES, Record, RecordError};
 use crate::replication::send_buffer::SendBuffer;
 use crate::tests::half_or_all;
+use crate::value::edit::{Editable, Editor, GroupEditor};
 use crate::value::hash::Hash;
 use crate::value::list::{List, ListEnd};
 use crate::value::set::Set;
@@ -69,22 +70,21 @@ fn large() -> Vec<(Vec<u8>, Value)> {
         (name("set"), set.into_value()),
         (name("sorted"), sorted.into_value()),
         (name("hash"), hash.into_value()),
-        (name("stream"), Box::new(stream()).into_value()),
+        (name("stream"), stream().into_value()),
     ]
 }
 
-fn add_entry(stream: &mut Stream, ms: u64) {
+fn add_entry(stream: &mut Editor<'_, Box<Stream>>, ms: u64) {
     let id = NewId::Explicit(StreamId::new(ms, 1));
     let pairs = [(&b"field"[..], &b"value"[..])].into_iter();
     stream
-        .entries_mut()
         .add(id, pairs, &Thresholds::default())
         .expect("behind the last");
 }
 
 /// A stream with deleted entries, and a group whose two consumers have all entries pending.
-fn stream() -> Stream {
-    let mut stream = Stream::default();
+fn stream() -> Box<Stream> {
+    let mut stream = Box::<Stream>::default();
     let mut group = ConsumerGroup::new(StreamId::new(MEMBERS, 1), Some(MEMBERS));
     let consumers = ["one", "two"].map(|name| {
         group
@@ -92,7 +92,7 @@ fn stream() -> Stream {
             .expect("new")
     });
     for ms in 1..=MEMBERS {
-        add_entry(&mut stream, ms);
+        Editor::run(&mut stream, None, |stream| add_entry(stream, ms));
         let nack = Nack {
             delivery_ms: START_MS + ms,
             deliveries: ms % 7,
@@ -141,24 +141,27 @@ fn add_member(keyspace: &Keyspace, member: &[u8]) {
     let found = shard.db(0).find(&key, START_MS);
     let added = shard
         .db(0)
-        .edit_value(&key, found, START_MS, |set: &mut SortedSet| {
+        .edit_value(&key, found, START_MS, |set: &mut Editor<'_, SortedSet>| {
             set.add(member, 1.5, AddOptions::default(), &Thresholds::default());
             EditOutcome::changed(())
         });
     added.expect("a sorted set");
 }
 
-fn edit_stream(keyspace: &Keyspace, edit: impl FnOnce(&mut Stream)) {
+fn edit_stream(keyspace: &Keyspace, edit: impl FnOnce(&mut Editor<'_, Box<Stream>>)) {
     let name = name("stream");
     let key = keyspace.shard_map().key(&name);
     let mut shard = keyspace.lock(key.shard);
     let found = shard.db(0).find(&key, START_MS);
-    let edited = shard
-        .db(0)
-        .edit_value(&key, found, START_MS, |stream: &mut Box<Stream>| {
+    let edited = shard.db(0).edit_value(
+        &key,
+        found,
+        START_MS,
+        |stream: &mut Editor<'_, Box<Stream>>| {
             edit(stream);
             EditOutcome::changed(())
-        });
+        },
+    );
     edited.expect("a stream");
 }
 
@@ -342,7 +345,7 @@ fn changes_during_the_transfer_are_applied() {
         |source| edit_stream(source, |stream| add_entry(stream, MEMBERS + 1)),
         |source| {
             edit_stream(source, |stream| {
-                let acknowledge = |_: &StreamEntries, group: &mut ConsumerGroup| {
+                let acknowledge = |_: &StreamEntries, group: &mut GroupEditor<'_, '_>| {
                     for ms in (1..MEMBERS).step_by(2) {
                         assert!(group.acknowledge(StreamId::new(ms, 1)));
                     }
@@ -470,7 +473,7 @@ pub(crate) fn write_queues(source: &Keyspace, rng: &mut Rng, count: u64) {
         };
         let index = rng.below(MEMBERS) as i64;
         let choice = rng.below(20);
-        edit(source, "list", |list: &mut List| match choice {
+        edit(source, "list", |list: &mut Editor<'_, List>| match choice {
             0 => list.set(index, &text, &thresholds),
             1..10 => list.take(end, &thresholds, |_| ()),
             _ => {
@@ -478,15 +481,15 @@ pub(crate) fn write_queues(source: &Keyspace, rng: &mut Rng, count: u64) {
                 true
             }
         });
-        edit(source, "stream", |stream: &mut Box<Stream>| {
+        edit(source, "stream", |stream: &mut Editor<'_, Box<Stream>>| {
             let last_id = stream.entries().meta().last_id;
             let first_id = stream.entries().meta().first_id;
             if choice < 10 {
                 add_entry(stream, last_id.ms + 1);
             } else {
-                stream.entries_mut().delete(first_id);
+                stream.delete(first_id);
             }
-            let read = |log: &StreamEntries, group: &mut ConsumerGroup| {
+            let read = |log: &StreamEntries, group: &mut GroupEditor<'_, '_>| {
                 let consumer = group.find_consumer(b"one").expect("the consumer exists");
                 group.record_read(log, last_id);
                 group.assign(
@@ -513,14 +516,14 @@ pub(crate) fn change_elements(source: &Keyspace, rng: &mut Rng, count: u64) {
         let score = rng.below(MEMBERS) as f64;
         let member = format!("member:{number}").into_bytes();
         let is_removed = rng.below(3) == 0;
-        edit(source, "set", |set: &mut Set| {
+        edit(source, "set", |set: &mut Editor<'_, Set>| {
             if is_removed {
                 set.remove(&member)
             } else {
                 set.add(&member, &thresholds)
             }
         });
-        edit(source, "sorted", |set: &mut SortedSet| {
+        edit(source, "sorted", |set: &mut Editor<'_, SortedSet>| {
             if is_removed {
                 set.remove(&member)
             } else {
@@ -528,7 +531,7 @@ pub(crate) fn change_elements(source: &Keyspace, rng: &mut Rng, count: u64) {
                     != ZaddOutcome::Unchanged(score)
             }
         });
-        edit(source, "hash", |hash: &mut Hash| {
+        edit(source, "hash", |hash: &mut Editor<'_, Hash>| {
             if is_removed {
                 return hash.remove(&member, START_MS).is_some();
             }
@@ -549,7 +552,11 @@ pub(crate) fn change_elements(source: &Keyspace, rng: &mut Rng, count: u64) {
     }
 }
 
-fn edit<T: Typed>(source: &Keyspace, kind: &str, edit: impl FnOnce(&mut T) -> bool) {
+pub(super) fn edit<T: Editable>(
+    source: &Keyspace,
+    kind: &str,
+    edit: impl FnOnce(&mut Editor<'_, T>) -> bool,
+) {
     let name = name(kind);
     let key = source.shard_map().key(&name);
     let mut shard = source.lock(key.shard);
@@ -581,7 +588,7 @@ fn a_busy_queue_among_many_large_collections_is_sent_again_only_once() {
     const LISTS: usize = 300;
     let source = keyspace(0, Policy::AllkeysLru, 1);
     let element = [b'x'; 4_000];
-    let push = |list: &mut List, count| {
+    let push = |list: &mut Editor<'_, List>, count| {
         list.push(
             ListEnd::Right,
             std::iter::repeat_n(&element[..], count),
@@ -590,7 +597,7 @@ fn a_busy_queue_among_many_large_collections_is_sent_again_only_once() {
     };
     for number in 0..LISTS {
         let mut list = List::new();
-        push(&mut list, 70);
+        Editor::run(&mut list, None, |list| push(list, 70));
         let name = name(&number.to_string());
         let key = source.shard_map().key(&name);
         source
@@ -605,10 +612,14 @@ fn a_busy_queue_among_many_large_collections_is_sent_again_only_once() {
     for _ in 0..3 {
         rounds.push(discard_all(&mut export, &source));
         for number in 0..LISTS {
-            edit(&source, &number.to_string(), |list: &mut List| {
-                push(list, 1);
-                true
-            });
+            edit(
+                &source,
+                &number.to_string(),
+                |list: &mut Editor<'_, List>| {
+                    push(list, 1);
+                    true
+                },
+            );
         }
     }
     assert!(rounds[2] < LISTS * 3 * element.len(), "{rounds:?} bytes");
@@ -693,18 +704,20 @@ fn permanent_writes_do_not_restart_the_transfer() {
 
 #[test]
 fn an_edit_that_reports_no_change_does_not_shorten_the_copy_of_a_list() {
+    type ListChange<'a> = dyn Fn(&mut Editor<'_, List>) -> bool + 'a;
     const ELEMENTS: usize = 800;
     const ELEMENT: &[u8] = &[b'e'; 4_000];
     let thresholds = Thresholds::default();
-    let remove_absent =
-        |list: &mut List| list.remove(b"absent", ListEnd::Left, usize::MAX, &thresholds) > 0;
-    let rewrite_all = |list: &mut List| {
+    let remove_absent = |list: &mut Editor<'_, List>| {
+        list.remove(b"absent", ListEnd::Left, usize::MAX, &thresholds) > 0
+    };
+    let rewrite_all = |list: &mut Editor<'_, List>| {
         for index in 0..ELEMENTS {
             list.set(index as i64, ELEMENT, &thresholds);
         }
         false
     };
-    let idle_edits: [&dyn Fn(&mut List) -> bool; 2] = [&remove_absent, &rewrite_all];
+    let idle_edits: [&ListChange<'_>; 2] = [&remove_absent, &rewrite_all];
     for (idle_edit, steps) in idle_edits
         .into_iter()
         .flat_map(|edit| [10, 30, 50, 70].map(|steps| (edit, steps)))
@@ -714,7 +727,7 @@ fn an_edit_that_reports_no_change_does_not_shorten_the_copy_of_a_list() {
         // While the scan sends one list, it also sends the changes of the other.
         let kinds = ["first", "second"];
         for kind in kinds {
-            edit(&source, kind, |list: &mut List| {
+            edit(&source, kind, |list: &mut Editor<'_, List>| {
                 list.push(
                     ListEnd::Right,
                     std::iter::repeat_n(ELEMENT, ELEMENTS),
@@ -771,7 +784,7 @@ fn a_collection_that_the_target_lost_is_reported() {
 }
 
 /// All times of a stream's consumer groups.
-fn group_times(keyspace: &Keyspace, name: &[u8]) -> Vec<u64> {
+pub(super) fn group_times(keyspace: &Keyspace, name: &[u8]) -> Vec<u64> {
     let key = keyspace.shard_map().key(name);
     let mut shard = keyspace.lock(key.shard);
     let db = shard.db(0);
@@ -792,20 +805,19 @@ fn group_times(keyspace: &Keyspace, name: &[u8]) -> Vec<u64> {
 }
 
 /// Adds a group with one pending entry, an active consumer, and one that has never been active.
-fn add_busy_group(stream: &mut Stream) {
-    let mut group = ConsumerGroup::new(StreamId::new(2, 1), None);
-    group.create_consumer(b"idle", START_MS - 3).expect("new");
-    let consumer = group.create_consumer(b"busy", START_MS - 2).expect("new");
-    group.consumer_mut(consumer).expect("it exists").active_ms = Some(START_MS - 1);
-    group.assign(
-        StreamId::new(2, 1),
-        Nack {
+pub(super) fn add_busy_group(stream: &mut Editor<'_, Box<Stream>>) {
+    assert!(stream.add_group(b"workers", StreamId::new(2, 1), None));
+    stream.edit_group(b"workers", |_, group| {
+        group.create_consumer(b"idle", START_MS - 3).expect("new");
+        let consumer = group.create_consumer(b"busy", START_MS - 2).expect("new");
+        group.set_active(consumer, START_MS - 1);
+        let nack = Nack {
             delivery_ms: START_MS,
             deliveries: 1,
             consumer,
-        },
-    );
-    assert!(stream.add_group(b"workers", group));
+        };
+        group.assign(StreamId::new(2, 1), nack);
+    });
 }
 
 #[test]
@@ -814,8 +826,10 @@ fn the_times_of_consumer_groups_are_converted_to_the_clock_of_the_target() {
         let source = source();
         let target = keyspace(2, Policy::AllkeysLru, 2);
         let mut small = Box::<Stream>::default();
-        add_entry(&mut small, 2);
-        add_busy_group(&mut small);
+        Editor::run(&mut small, None, |small| {
+            add_entry(small, 2);
+            add_busy_group(small);
+        });
         let small_name = name("small");
         let key = source.shard_map().key(&small_name);
         let value = small.into_value();
@@ -858,7 +872,7 @@ fn a_collection_without_room_for_its_records_leaves_the_log_to_a_copy() {
     let push = |count: usize| {
         let key = name("list");
         let key = source.shard_map().key(&key);
-        let edit = |list: &mut List| {
+        let edit = |list: &mut Editor<'_, List>| {
             for _ in 0..count {
                 list.push(
                     ListEnd::Right,

@@ -20,7 +20,7 @@ use crate::memory::defrag::Defragmenter;
 use crate::replication::changeset::{Changeset, ChangesetNumber, ChangesetReader};
 use crate::replication::export::SlotExport;
 use crate::replication::incoming::IncomingSlots;
-use crate::replication::log::{ATOMIC_BATCH_BYTES_MAX, SealCost};
+use crate::replication::log::ATOMIC_BATCH_BYTES_MAX;
 use crate::replication::record::{LONG_VALUE_BYTES, PART_BYTES, Record};
 use crate::replication::send_buffer::SendBuffer;
 use crate::replication::slots::SlotRole;
@@ -32,6 +32,7 @@ use crate::replication::tests::{
 };
 use crate::shard_set::ShardSet;
 use crate::tests::{each_seed, half_or_all, is_compressed_seed, stir_compression};
+use crate::value::edit::Editor;
 use crate::value::set::Set;
 use crate::value::{Thresholds, ValueType};
 use larder_base::rng::Rng;
@@ -40,15 +41,20 @@ use larder_cache_policy::eviction_policy::Policy;
 
 /// A node that replicates the slots of [`MIGRATING`], and the next changeset for it from each
 /// shard.
-struct Replica {
-    keyspace: Arc<Keyspace>,
-    incoming: IncomingSlots,
+pub(super) struct Replica {
+    pub keyspace: Arc<Keyspace>,
+    pub incoming: IncomingSlots,
     next_changesets: Vec<Option<ChangesetNumber>>,
     /// Number of the records of the log that have arrived with stored bytes.
     stored_records: usize,
 }
 
 impl Replica {
+    /// A replica that has the present keys of a primary.
+    pub(super) fn of(primary: &Keyspace) -> Self {
+        Self::new(primary, Copying::begin(primary, 1), START_MS)
+    }
+
     /// A replica that has received a copy. `log_slots` was called in the same moment.
     fn new(primary: &Keyspace, mut copy: Copying, now_ms: u64) -> Self {
         send_all(
@@ -64,7 +70,10 @@ impl Replica {
                 .into_iter()
                 .filter(|&slot| shard_map.shard_of(slot) == shard);
             let slots: Vec<LocalSlot> = slots.map(|slot| shard_map.slot_in_shard(slot)).collect();
-            (!slots.is_empty()).then(|| primary.lock(shard).log_slots(&slots))
+            // The copy has the changes of the open changeset, as in `SlotExport::hand_to_log`.
+            let mut guard = primary.lock(shard);
+            while guard.seal().is_some_and(|changeset| !changeset.ends_batch) {}
+            (!slots.is_empty()).then(|| guard.log_slots(&slots))
         };
         let next_changesets = (0..primary.shards()).map(log).collect();
         copy.export.end(primary);
@@ -77,7 +86,7 @@ impl Replica {
     }
 
     /// Applies all changes until now. Returns the bytes of their records.
-    fn catch_up(&mut self, primary: &Keyspace, now_ms: u64) -> usize {
+    pub(super) fn catch_up(&mut self, primary: &Keyspace, now_ms: u64) -> usize {
         let mut bytes = 0;
         for shard in 0..primary.shards() {
             while let Some(number) = self.next_changesets[shard] {
@@ -124,7 +133,7 @@ impl Replica {
     }
 
     /// Checks that the replica has the keys of the primary. Expired ones do not count.
-    fn compare(&self, primary: &Keyspace, now_ms: u64) {
+    pub(super) fn compare(&self, primary: &Keyspace, now_ms: u64) {
         let live = |keyspace: &Keyspace| {
             let mut found: Entries = entries(keyspace, &migrating_slots());
             found.retain(|_, (_, expires_at_ms, _)| {
@@ -226,9 +235,6 @@ struct World {
     replica: Replica,
     /// The next replica, which takes the place of this one.
     copy: Option<Copying>,
-    /// The replica has joined since the last comparison, perhaps in the middle of a changeset. Such
-    /// a changeset may refer to keys that no longer existed when the copy was made.
-    has_joined: bool,
     rng: Rng,
     now_ms: u64,
     keys: u64,
@@ -258,7 +264,6 @@ impl World {
             primary,
             replica,
             copy: None,
-            has_joined: false,
             rng,
             now_ms: START_MS,
             keys,
@@ -315,10 +320,12 @@ impl World {
         let Some(found) = db.find(&from, self.now_ms) else {
             return;
         };
-        let room = db.room().expect("room");
-        let detached = db
-            .detach_for(&from, found, &to, room)
-            .expect("it is intact");
+        let detached = if self.rng.below(3) == 0 {
+            db.copy_for(&from, found, &to)
+        } else {
+            db.detach_for(&from, found, &to, db.room().expect("room"))
+        };
+        let detached = detached.expect("it is intact");
         let replaced = db.find(&to, self.now_ms);
         db.attach(&to, replaced, detached, true, self.now_ms)
             .expect("room");
@@ -326,19 +333,7 @@ impl World {
 
     fn compare(&mut self) {
         self.replica.catch_up(&self.primary, self.now_ms);
-        let lost = self.replica.incoming.take_lost_keys();
-        assert!(
-            lost.is_empty() || self.has_joined,
-            "{} keys are lost",
-            lost.len()
-        );
-        for lost in &lost {
-            let key = self.primary.shard_map().key(&lost.name);
-            self.primary.lock(key.shard).log_key(&key);
-        }
-        self.replica.catch_up(&self.primary, self.now_ms);
         assert!(self.replica.incoming.take_lost_keys().is_empty());
-        self.has_joined = false;
         self.replica.compare(&self.primary, self.now_ms);
     }
 
@@ -351,7 +346,6 @@ impl World {
             Some(_) => {
                 if let Some(copy) = self.copy.take() {
                     self.replica = Replica::new(&self.primary, copy, self.now_ms);
-                    self.has_joined = true;
                     self.replicas += 1;
                 }
             }
@@ -369,6 +363,7 @@ impl World {
             0..=19 => *now_ms += rng.below(400),
             20..=29 => each_shard(primary, |db| {
                 ActiveExpiry::new(db).expire(*now_ms, 50);
+                ActiveExpiry::new(db).expire_fields(*now_ms, 50);
             }),
             30..=39 => each_shard(primary, |db| {
                 evict_one(db, rng);
@@ -440,11 +435,11 @@ fn writes_of_other_threads_are_replicated() {
 
 #[test]
 fn only_the_changes_of_large_collections_are_sent() {
-    /// At most two chunks of the list, a node of the stream, and names.
-    const CHANGE_BYTES: usize = 40_000;
+    /// Five keys, each with an element or two.
+    const CHANGE_BYTES: usize = 600;
     let primary = source();
     let mut rng = Rng::seeded(1);
-    let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    let mut replica = Replica::of(&primary);
     for _ in 0..50 {
         change_elements(&primary, &mut rng, 1);
         write_queues(&primary, &mut rng, 1);
@@ -475,10 +470,10 @@ fn rename(keyspace: &Keyspace, from: &[u8], to: &[u8]) {
 fn a_large_collection_is_renamed_without_its_elements() {
     let primary = source();
     let mut rng = Rng::seeded(1);
-    let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    let mut replica = Replica::of(&primary);
     let mut catch_up = || {
         let bytes = replica.catch_up(&primary, START_MS);
-        assert!(bytes < 40_000, "{bytes} bytes");
+        assert!(bytes < 2_000, "{bytes} bytes");
         assert!(replica.incoming.take_lost_keys().is_empty());
         replica.compare(&primary, START_MS);
     };
@@ -508,7 +503,7 @@ fn a_collection_is_never_shown_without_its_value() {
         keyspace,
         mut incoming,
         ..
-    } = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    } = Replica::of(&primary);
     for slot in migrating_slots() {
         let shard = keyspace.shard_map().shard_of(slot);
         SlotRole::new(keyspace.lock(shard).db(0), local_slot(&keyspace, slot)).set_replica(true);
@@ -564,7 +559,7 @@ fn a_new_expiration_of_a_long_key_is_replicated() {
         edited.expect("room").1
     };
     assert_eq!(add(0..1_000), KeyOutcome::Created);
-    let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    let mut replica = Replica::of(&primary);
     assert_eq!(add(0..1), KeyOutcome::Untouched);
     let mut shard = primary.lock(0);
     let found = shard.db(0).peek(&key).expect("it was created");
@@ -643,7 +638,7 @@ fn write_at(primary: &Keyspace, offset: usize, bytes: &[u8]) {
 #[test]
 fn a_long_string_is_shared_with_its_changeset() {
     let primary = keyspace(0, Policy::NoEviction, 1);
-    let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    let mut replica = Replica::of(&primary);
     write_at(&primary, ATOMIC_BATCH_BYTES_MAX, b"x");
     let before = primary.used_bytes();
     // The other listed keys do not fit into the same changeset, which must not drop the log.
@@ -657,7 +652,7 @@ fn a_long_string_is_shared_with_its_changeset() {
             START_MS,
         );
     }
-    assert_eq!(primary.lock(0).seal_cost(), SealCost::Low);
+    assert!(!primary.lock(0).is_slow_to_seal());
     while primary.lock(0).seal().is_some() {}
     assert!(
         primary.used_bytes() < before + (1 << 20),
@@ -673,12 +668,12 @@ fn a_long_string_is_shared_with_its_changeset() {
     replica.compare(&primary, START_MS);
 }
 
-/// Applies the next changeset of the first shard. Returns the cost of its seal, and the number of
+/// Applies the next changeset of the first shard. Returns whether its seal is slow, and the number of
 /// long steps.
-fn replicate_changeset(primary: &Keyspace, replica: &mut Replica) -> (SealCost, usize) {
-    let cost = primary.lock(0).seal_cost();
+fn replicate_changeset(primary: &Keyspace, replica: &mut Replica) -> (bool, usize) {
+    let is_slow = primary.lock(0).is_slow_to_seal();
     let changeset = primary.lock(0).seal().expect("a change");
-    assert!(changeset.ends_batch && primary.lock(0).seal_cost() == SealCost::Low);
+    assert!(changeset.ends_batch && !primary.lock(0).is_slow_to_seal());
     let records: Vec<u8> = changes(&changeset)
         .into_iter()
         .flat_map(|(_, record)| record)
@@ -693,8 +688,8 @@ fn replicate_changeset(primary: &Keyspace, replica: &mut Replica) -> (SealCost, 
             assert_eq!(replica.incoming.apply(target, rest, START_MS), Ok(0));
 
             // A collection that has found its shard locked is not decoded again.
-            let is_patch = matches!(Record::decode(rest), Ok((Record::Patch { .. }, _)));
-            assert_eq!(replica.incoming.is_long_step(rest), is_patch);
+            let is_edit = matches!(Record::decode(rest), Ok((Record::Entry { .. }, _)));
+            assert_eq!(replica.incoming.is_long_step(rest), is_edit);
         }
         rest = &rest[replica
             .incoming
@@ -702,54 +697,44 @@ fn replicate_changeset(primary: &Keyspace, replica: &mut Replica) -> (SealCost, 
             .expect("valid records")..];
     }
     replica.compare(primary, START_MS);
-    (cost, steps)
+    (is_slow, steps)
 }
 
 /// A replication thread leaves such work to another one.
 #[test]
 fn slow_encoding_and_decoding_are_detected_in_advance() {
     let primary = keyspace(0, Policy::NoEviction, 1);
-    let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    let mut replica = Replica::of(&primary);
     let name = format!("{}set", MIGRATING[0]);
     let add = |members: Range<usize>| {
         let key = primary.shard_map().key(name.as_bytes());
         let added = primary.with_slot(key.slot, |db, _| {
-            db.edit_value(&key, db.peek(&key), START_MS, |set: &mut Set| {
-                for number in members {
-                    _ = set.add(format!("m{number:0999}").as_bytes(), &Thresholds::default());
-                }
-                EditOutcome::changed(())
-            })
+            db.edit_value(
+                &key,
+                db.peek(&key),
+                START_MS,
+                |set: &mut Editor<'_, Set>| {
+                    for number in members {
+                        _ = set.add(format!("m{number:0999}").as_bytes(), &Thresholds::default());
+                    }
+                    EditOutcome::changed(())
+                },
+            )
         });
         added.expect("a set");
     };
     add(0..LONG_VALUE_BYTES / 900);
-    assert_eq!(
-        replicate_changeset(&primary, &mut replica),
-        (SealCost::High, 1)
-    );
+    assert_eq!(replicate_changeset(&primary, &mut replica), (true, 1));
     add(LONG_VALUE_BYTES..LONG_VALUE_BYTES + 1);
-    assert_eq!(
-        replicate_changeset(&primary, &mut replica),
-        (SealCost::Unknown, 0)
-    );
+    assert_eq!(replicate_changeset(&primary, &mut replica), (false, 0));
 
     write_at(&primary, LONG_VALUE_BYTES, b"x");
-    assert_eq!(
-        replicate_changeset(&primary, &mut replica),
-        (SealCost::Low, 0)
-    );
+    assert_eq!(replicate_changeset(&primary, &mut replica), (false, 0));
     write_at(&primary, 0, b"x");
-    assert_eq!(
-        replicate_changeset(&primary, &mut replica),
-        (SealCost::Low, 0)
-    );
+    assert_eq!(replicate_changeset(&primary, &mut replica), (false, 0));
     write_at(&primary, 1, b"x");
     write_at(&primary, LONG_VALUE_BYTES + 1, b"appended");
-    assert_eq!(
-        replicate_changeset(&primary, &mut replica),
-        (SealCost::Low, 1)
-    );
+    assert_eq!(replicate_changeset(&primary, &mut replica), (false, 1));
 }
 
 #[test]
@@ -977,7 +962,7 @@ fn a_log_beyond_its_bounds_is_dropped() {
 #[test]
 fn small_changes_of_a_hot_key_make_few_records() {
     let primary = keyspace(0, Policy::AllkeysLru, 1);
-    let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    let mut replica = Replica::of(&primary);
     let name = format!("{}hot", MIGRATING[0]);
     let key = primary.shard_map().key(name.as_bytes());
     for appends in [true, false] {

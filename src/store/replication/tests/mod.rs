@@ -2,8 +2,10 @@
 //! replication share.
 
 mod compressed;
+mod edits;
 pub(crate) mod large;
 mod log;
+mod operations;
 mod random;
 pub(crate) mod writes;
 

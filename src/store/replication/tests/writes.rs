@@ -1,7 +1,8 @@
 //! Random writes of clients, also for the tests of replication.
 
+use super::operations::RandomEdits;
 use super::{MIGRATING, set};
-use crate::db::collections::{EditError, EditOutcome};
+use crate::db::collections::EditError;
 use crate::db::put::NewValue;
 use crate::db::{Db, ExpiryUpdate, Found};
 use crate::entry::Metadata;
@@ -9,12 +10,7 @@ use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::replication::record::PART_BYTES;
 use crate::string_attributes::{AttributesBuf, CacheTag};
-use crate::value::hash::Hash;
-use crate::value::list::{List, ListEnd};
-use crate::value::set::Set;
-use crate::value::stream::{NewId, Stream, StreamId};
-use crate::value::zset::{AddOptions, SortedSet};
-use crate::value::{Thresholds, ValueType};
+use crate::value::ValueType;
 use larder_base::rng::Rng;
 
 /// Hash tag of keys that do not migrate.
@@ -72,7 +68,7 @@ pub(crate) fn change_key(keyspace: &Keyspace, rng: &mut Rng, now_ms: u64, key: &
     let expiry = any_expiry(rng, now_ms);
     let choice = rng.below(20);
     if choice < 6 {
-        return add_element(keyspace, rng, now_ms, key, &value);
+        return edit_collection(keyspace, rng, now_ms, key, &value);
     }
     if choice < 10 {
         set(keyspace, key, &value, expiry, now_ms);
@@ -148,53 +144,27 @@ fn write_range(
     }
 }
 
-/// Adds an element to a collection, or creates one.
-fn add_element(keyspace: &Keyspace, rng: &mut Rng, now_ms: u64, key: &[u8], value: &[u8]) {
-    let number = rng.below(300);
-    let bounds = Thresholds::default();
+/// Edits a collection, or creates one.
+fn edit_collection(keyspace: &Keyspace, rng: &mut Rng, now_ms: u64, key: &[u8], value: &[u8]) {
     let key = keyspace.shard_map().key(key);
     let mut shard = keyspace.lock(key.shard);
     let db = shard.db(0);
     let found = db.find(&key, now_ms);
-    let name = number.to_string().into_bytes();
-    let kind = key.hashed.hash % 5;
-    let edited = match kind {
-        0 => db.edit_value::<List, _>(&key, found, now_ms, |list| {
-            if number.is_multiple_of(3) {
-                list.pop(ListEnd::Left, 2, &bounds);
-            } else {
-                list.push(ListEnd::Right, [value, &name].into_iter(), &bounds);
-            }
-            EditOutcome::changed(())
+
+    let mut edits = RandomEdits { rng, value, now_ms };
+    let edited = match key.hashed.hash % 5 {
+        0 => db.edit_value(&key, found, now_ms, |list| {
+            edits.edit(list, RandomEdits::list)
         }),
-        1 => db.edit_value::<Set, _>(&key, found, now_ms, |set| {
-            let member = [&name[..], &value[..value.len().min(100)]].concat();
-            EditOutcome::changed_if(set.add(&member, &bounds), ())
+        1 => db.edit_value(&key, found, now_ms, |set| edits.edit(set, RandomEdits::set)),
+        2 => db.edit_value(&key, found, now_ms, |set| {
+            edits.edit(set, RandomEdits::sorted_set)
         }),
-        2 => db.edit_value::<SortedSet, _>(&key, found, now_ms, |set| {
-            set.add(&name, number as f64, AddOptions::default(), &bounds);
-            EditOutcome::changed(())
+        3 => db.edit_value(&key, found, now_ms, |hash| {
+            edits.edit(hash, RandomEdits::hash)
         }),
-        3 => db.edit_value::<Hash, _>(&key, found, now_ms, |hash| {
-            let expires_at_ms = now_ms + 1_000_000 + number;
-            let expiry = if number.is_multiple_of(5) {
-                ExpiryUpdate::At(expires_at_ms)
-            } else {
-                ExpiryUpdate::Clear
-            };
-            hash.set(&name, value, expiry, &bounds, now_ms);
-            EditOutcome::changed(())
-        }),
-        _ => db.edit_value::<Box<Stream>, _>(&key, found, now_ms, |stream| {
-            let id = NewId::Explicit(StreamId {
-                ms: now_ms,
-                seq: stream.entries().length(),
-            });
-            let is_added = stream
-                .entries_mut()
-                .add(id, [(&name[..], value)].into_iter(), &bounds)
-                .is_ok();
-            EditOutcome::changed_if(is_added, ())
+        _ => db.edit_value(&key, found, now_ms, |stream| {
+            edits.edit(stream, RandomEdits::stream)
         }),
     };
     if let (Err(EditError::WrongType), Some(found)) = (edited, found) {

@@ -411,7 +411,7 @@ impl FieldTable {
 
     /// Removes up to `max` expired fields, the earliest first. Returns their number; fields that
     /// share both hash and expiration time may exceed `max`.
-    pub fn expire(&mut self, now_ms: u64, max: usize) -> usize {
+    pub fn expire(&mut self, now_ms: u64, max: usize, mut each: impl FnMut(&[u8])) -> usize {
         let mut removed = 0;
         while removed < max
             && let Some((expires_at_ms, hashed)) = self.expiries.first()
@@ -423,6 +423,7 @@ impl FieldTable {
             while let Some(record) = self.records.remove(hashed, is_it, hash) {
                 record.release(&mut self.record_bytes, &mut self.compressed);
                 self.dirty_elements.mark_dirty(record.name());
+                each(record.name());
                 removed += 1;
             }
         }

@@ -217,13 +217,22 @@ impl Hash {
         }
     }
 
-    /// Removes up to `max` expired fields, the earliest first. Returns their number.
-    pub(crate) fn expire_fields(&mut self, now_ms: u64, max: usize) -> usize {
+    /// Removes up to `max` expired fields, the earliest first. Passes their names to `each`, and
+    /// returns their number.
+    pub(crate) fn expire_fields(
+        &mut self,
+        now_ms: u64,
+        max: usize,
+        mut each: impl FnMut(&[u8]),
+    ) -> usize {
         match self {
             Self::Packed(_) => 0,
             Self::WithTtl(buf) => {
                 let pack = buf.as_pack();
                 let count = expired_triples(pack, now_ms).min(max);
+                for name in pack.iter().step_by(TRIPLE).take(count) {
+                    name.with_bytes(&mut each);
+                }
                 if count > 0
                     && let Some(first) = pack.first()
                 {
@@ -231,7 +240,7 @@ impl Hash {
                 }
                 count
             }
-            Self::Table(table) => table.expire(now_ms, max),
+            Self::Table(table) => table.expire(now_ms, max, each),
         }
     }
 

@@ -128,7 +128,7 @@ fn step(hash: &mut Hash, model: &mut Model, rng: &mut Rng, now_ms: u64, names: u
         }
         8 => {
             let max = 1 + rng.below(20) as usize;
-            let removed = hash.expire_fields(now_ms, max);
+            let removed = hash.expire_fields(now_ms, max, |_| ());
             let mut expiry: Vec<_> = model
                 .iter()
                 .filter_map(|(name, (_, expires_at_ms))| {
@@ -184,7 +184,7 @@ fn random_operations_match_a_map() {
             .values()
             .filter(|(_, expires_at_ms)| expires_at_ms.is_none())
             .count();
-        hash.expire_fields(u64::MAX, usize::MAX);
+        hash.expire_fields(u64::MAX, usize::MAX, |_| ());
         assert_eq!(hash.as_ref().len(0), left);
         validate(&hash);
     }

@@ -13,6 +13,10 @@ mod unpacked;
 
 pub use unpacked::Registers;
 
+use std::ops::Range;
+
+use crate::value::edit::Editor;
+
 /// Number of registers. The lowest 14 bits of an element's hash select one.
 pub const REGISTERS: usize = 1 << INDEX_BITS;
 /// Length of a dense HyperLogLog, header included.
@@ -139,11 +143,49 @@ pub fn raise(
 /// invalidated.
 #[inline]
 pub fn raise_dense(bytes: &mut [u8], index: usize, value: u8) -> bool {
-    let registers = bytes.get_mut(HEADER_BYTES..).unwrap_or_default();
-    if get(registers, index) >= value {
+    let pair = bytes.get_mut(place_of(index)).unwrap_or_default();
+    raise_in_pair(pair, index, value)
+}
+
+/// Adds elements to a stored dense HyperLogLog, and returns how many have changed it.
+pub fn add_dense<'a>(
+    string: &mut Editor<'_, [u8]>,
+    elements: impl Iterator<Item = &'a [u8]>,
+) -> u64 {
+    let mut changes = 0;
+    for (index, value) in elements.map(register_for) {
+        let raise = |pair: &mut [u8]| raise_in_pair(pair, index, value);
+        changes += u64::from(string.change(place_of(index), raise));
+    }
+
+    if changes > 0 && cached_count(string).is_some() {
+        string.write(STALE_AT, &[string[STALE_AT] | STALE]);
+    }
+    changes
+}
+
+/// The bytes of a dense HyperLogLog that have a register: two, or one at the end.
+#[inline]
+fn place_of(index: usize) -> Range<usize> {
+    let start = HEADER_BYTES + index * REGISTER_BITS / 8;
+    start..DENSE_BYTES.min(start + 2)
+}
+
+/// As [`raise_dense`], in the bytes at the register's [place](place_of).
+#[inline]
+fn raise_in_pair(pair: &mut [u8], index: usize, value: u8) -> bool {
+    let shift = index * REGISTER_BITS % 8;
+    let byte = |at: usize| pair.get(at).copied().unwrap_or(0);
+    let bits = u16::from_le_bytes([byte(0), byte(1)]);
+    if (bits >> shift) as u8 & REGISTER_MAX >= value {
         return false;
     }
-    set(registers, index, value);
+
+    let others = bits & !(u16::from(REGISTER_MAX) << shift);
+    let bits = others | u16::from(value & REGISTER_MAX) << shift;
+    for (byte, new) in pair.iter_mut().zip(bits.to_le_bytes()) {
+        *byte = new;
+    }
     true
 }
 
@@ -160,8 +202,9 @@ pub fn to_dense(bytes: &mut Vec<u8>) -> Result<bool, CorruptHll> {
         to.copy_from_slice(from);
     }
     dense[ENCODING_AT] = 0;
-    let registers = dense.get_mut(HEADER_BYTES..).unwrap_or_default();
-    sparse::walk(bytes, |index, value| set(registers, index, value))?;
+    sparse::walk(bytes, |index, value| {
+        _ = raise_dense(&mut dense, index, value)
+    })?;
     *bytes = dense;
     Ok(true)
 }
@@ -216,28 +259,6 @@ pub fn raise_all(
         unpacked::pack(merged, &mut bytes[HEADER_BYTES..]);
     }
     Ok(())
-}
-
-#[inline]
-fn get(registers: &[u8], index: usize) -> u8 {
-    let bit = index * REGISTER_BITS;
-    let byte = |at: usize| u16::from(registers.get(at).copied().unwrap_or(0));
-    let pair = byte(bit / 8) | byte(bit / 8 + 1) << 8;
-    (pair >> (bit % 8)) as u8 & REGISTER_MAX
-}
-
-#[inline]
-fn set(registers: &mut [u8], index: usize, value: u8) {
-    let bit = index * REGISTER_BITS;
-    let at = bit / 8;
-    let shift = bit % 8;
-    let mask = u16::from(REGISTER_MAX) << shift;
-    let pair = u16::from(value & REGISTER_MAX) << shift;
-    for (offset, part) in [0, 8].into_iter().enumerate() {
-        if let Some(byte) = registers.get_mut(at + offset) {
-            *byte = *byte & !((mask >> part) as u8) | (pair >> part) as u8;
-        }
-    }
 }
 
 /// Decodes all registers.

@@ -2,8 +2,8 @@
 
 use super::{
     DENSE_BYTES, HEADER_BYTES, HllEncoding, REGISTERS, Registers, cached_count, count,
-    count_registers, empty, encoding, get, invalidate, merge, murmur64a, raise, raise_all,
-    raise_dense, register_for, registers, self_test, set, sparse, to_dense,
+    count_registers, empty, encoding, invalidate, merge, murmur64a, raise, raise_all, raise_dense,
+    register_for, registers, self_test, sparse, to_dense,
 };
 use larder_base::rng::Rng;
 
@@ -25,16 +25,22 @@ fn the_hash_matches_redis() {
 #[test]
 fn dense_registers_do_not_overlap() {
     let mut rng = Rng::seeded(1);
-    let mut packed = vec![0; DENSE_BYTES - HEADER_BYTES];
-    let mut unpacked = vec![0; REGISTERS];
-    for _ in 0..50_000 {
+    let mut dense = empty();
+    assert_eq!(to_dense(&mut dense), Ok(true));
+    let mut unpacked = Registers::default();
+
+    for round in 0..50_000 {
         let index = rng.below(REGISTERS as u64) as usize;
         let value = rng.below(64) as u8;
-        set(&mut packed, index, value);
-        unpacked[index] = value;
-        let near = index.saturating_sub(2)..(index + 3).min(REGISTERS);
-        for index in near {
-            assert_eq!(get(&packed, index), unpacked[index]);
+        assert_eq!(
+            raise_dense(&mut dense, index, value),
+            value > unpacked[index]
+        );
+        unpacked[index] = value.max(unpacked[index]);
+        if round % 100 == 99 {
+            assert!(
+                registers(&dense).is_ok_and(|all| (0..REGISTERS).all(|at| all[at] == unpacked[at]))
+            );
         }
     }
 }

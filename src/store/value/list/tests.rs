@@ -474,7 +474,7 @@ fn a_copy_is_updated_by_edits() {
                 kept += steps.iter().filter(|step| step.is_kept()).count();
                 apply_edit(&mut copy, old_len, steps);
             } else {
-                tracker = Some(chunks.track_changes(Tracker::Log));
+                tracker = Some(chunks.track_changes(Tracker::Redis));
                 copy = List::new();
                 copy.push(
                     ListEnd::Right,

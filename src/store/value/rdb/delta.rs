@@ -66,8 +66,8 @@ fn unpacked_thresholds() -> Thresholds {
     }
 }
 
-/// Encodes the next changes of a tracked collection, up to the size of a part. A list's changes for
-/// the replication log are never split. Only lists use `dialect`. Encodes nothing for strings.
+/// Encodes the next changes of a tracked collection, up to the size of a part. Only lists use
+/// `dialect`. Encodes nothing for strings.
 pub fn encode_delta(value: &mut Value, tracker: TrackerId, dialect: Dialect, out: &mut Vec<u8>) {
     match value {
         Value::List(list) => list_delta::encode_edit(list, tracker, dialect, out),

@@ -63,14 +63,9 @@ pub(super) fn encode_edit(list: &mut List, id: TrackerId, dialect: Dialect, out:
     let Some(chunks) = list.chunks_mut() else {
         return;
     };
-    // Clients read the copy of a replica, so an edit of the log must leave out no chunk.
-    let bytes = if chunks.trackers.tracker(Tracker::Log) == Some(id) {
-        usize::MAX
-    } else {
-        PART_BYTES
-    };
     let mut steps = Vec::new();
-    let Some(old_len) = chunks.take_edit(id, bytes, |step| put_step(step, dialect, &mut steps))
+    let Some(old_len) =
+        chunks.take_edit(id, PART_BYTES, |step| put_step(step, dialect, &mut steps))
     else {
         return;
     };

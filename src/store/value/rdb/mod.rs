@@ -24,8 +24,8 @@ mod list_delta;
 mod lzf;
 mod read;
 mod stepwise;
-mod stream_delta;
-mod streams;
+pub(crate) mod stream_delta;
+pub(crate) mod streams;
 mod write;
 mod ziplist;
 
@@ -33,7 +33,7 @@ pub use crate::value::rdb::chunked::{PartStart, append_part, encode_part, needs_
 pub(crate) use crate::value::rdb::chunked::{expand, merge};
 pub use crate::value::rdb::delta::{CollectionDelta, PartSize, encode_delta};
 pub use read::{DECOMPRESSED_MAX_BYTES, MalformedValue, RdbReader, decode, decode_body};
-pub(crate) use read::{KnownDictionaries, decode_stored};
+pub(crate) use read::{KnownDictionaries, decode_stored, require};
 pub use stepwise::{StepStart, encode_step};
 pub use streams::stream_end;
 pub use write::{encode, encode_fields_with_ttls, put_length, put_string as put_text};

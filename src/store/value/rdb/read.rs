@@ -36,7 +36,7 @@ pub(crate) type KnownDictionaries<'a> = Option<&'a dyn DictionarySource>;
 
 /// Fails unless the input meets a condition.
 #[inline]
-pub(super) fn require(is_met: bool) -> Result<(), MalformedValue> {
+pub(crate) fn require(is_met: bool) -> Result<(), MalformedValue> {
     if is_met { Ok(()) } else { Err(MalformedValue) }
 }
 
@@ -290,7 +290,7 @@ impl<'a> RdbReader<'a> {
 
     /// Reads a number of elements. Each needs at least one byte, which bounds allocations by the
     /// input's length.
-    pub(super) fn count(&mut self) -> Result<usize, MalformedValue> {
+    pub(crate) fn count(&mut self) -> Result<usize, MalformedValue> {
         let count = self.length()?;
         require(count <= self.left())?;
         Ok(count)

@@ -154,7 +154,7 @@ pub(crate) fn encode_delta(
                 Some(node) => items.put_node(master, node),
                 None => items.put_id(NODE_REMOVED, master),
             },
-            DirtyItem::Name(name) => items.put_name(GROUP_REMOVED, &name),
+            DirtyItem::Name(name) => items.put_removed_group(&name),
             // These are recorded in groups only, and for Redis only.
             DirtyItem::GroupMeta | DirtyItem::Deleted(_) => {}
         }
@@ -173,7 +173,7 @@ pub(crate) fn encode_delta(
 }
 
 /// Writes the items of one part.
-struct StreamPartWriter<'o> {
+pub(crate) struct StreamPartWriter<'o> {
     bounds: PartBounds,
     elements: usize,
     out: &'o mut Vec<u8>,
@@ -190,6 +190,17 @@ impl<'o> StreamPartWriter<'o> {
         put_length(out, meta.entries_added);
         Self {
             bounds,
+            ..Self::of_items(out)
+        }
+    }
+
+    /// A writer of items alone, without a bound.
+    pub(crate) fn of_items(out: &'o mut Vec<u8>) -> Self {
+        Self {
+            bounds: PartBounds {
+                bytes: usize::MAX,
+                elements: usize::MAX,
+            },
             elements: 0,
             out,
             group: None,
@@ -239,10 +250,18 @@ impl<'o> StreamPartWriter<'o> {
 
     /// Writes the group that the next items belong to, unless it is the current one. Does not count
     /// as an item.
-    fn enter_group(&mut self, name: &[u8], group: &ConsumerGroup) {
-        if self.group.as_deref() == Some(name) {
-            return;
+    pub(crate) fn enter_group(&mut self, name: &[u8], group: &ConsumerGroup) {
+        if self.group.as_deref() != Some(name) {
+            self.put_group(name, group);
         }
+    }
+
+    pub(crate) fn put_removed_group(&mut self, name: &[u8]) {
+        self.put_name(GROUP_REMOVED, name);
+    }
+
+    /// Writes a group with its read position.
+    pub(crate) fn put_group(&mut self, name: &[u8], group: &ConsumerGroup) {
         self.out.push(GROUP);
         put_string(self.out, name);
         put_id(group.last_id(), self.out);
@@ -251,7 +270,7 @@ impl<'o> StreamPartWriter<'o> {
         self.consumers.clear();
     }
 
-    fn put_consumer(&mut self, id: ConsumerId, consumer: &Consumer) {
+    pub(crate) fn put_consumer(&mut self, id: ConsumerId, consumer: &Consumer) {
         self.put_name(CONSUMER, consumer.name());
         self.out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
         self.out
@@ -277,7 +296,7 @@ impl<'o> StreamPartWriter<'o> {
         put_length(self.out, place as u64);
     }
 
-    fn put_dirty(&mut self, group: &ConsumerGroup, dirty: &DirtyItem) {
+    pub(crate) fn put_dirty(&mut self, group: &ConsumerGroup, dirty: &DirtyItem) {
         match dirty {
             DirtyItem::GroupMeta | DirtyItem::Deleted(_) => self.elements += 1,
             DirtyItem::Name(name) => {
@@ -318,20 +337,33 @@ pub(crate) fn apply(
         ..StreamMeta::default()
     };
 
+    apply_items(copy, &mut reader, clock_offset_ms)?;
+
+    // The first ID is computed from the nodes, so the metadata is replaced after them.
+    copy.entries_mut().replace_meta(meta);
+    Ok(())
+}
+
+/// As [`apply`], for all remaining items of `reader`.
+pub(crate) fn apply_items(
+    copy: &mut Stream,
+    reader: &mut RdbReader<'_>,
+    clock_offset_ms: i64,
+) -> Result<(), MalformedValue> {
     let mut group = None;
     let mut consumers = Vec::new();
     while !reader.is_empty() {
         match reader.byte()? {
             NODE => {
-                let master = read_raw_id(&mut reader)?;
+                let master = read_raw_id(reader)?;
                 let node = owned_pack(reader.string()?)?;
                 require(copy.entries_mut().put_node(master, node))?;
             }
-            NODE_REMOVED => copy.entries_mut().remove_node(read_raw_id(&mut reader)?),
+            NODE_REMOVED => copy.entries_mut().remove_node(read_raw_id(reader)?),
             GROUP_REMOVED => drop(copy.remove_group(&reader.string()?)),
             GROUP => {
                 let name = reader.string()?;
-                let last_id = read_id(&mut reader)?;
+                let last_id = read_id(reader)?;
                 let entries_read = Some(reader.number()?).filter(|&read| read != NONE);
                 if copy
                     .edit_group(&name, |_, group| group.set_last_id(last_id, entries_read))
@@ -346,15 +378,12 @@ pub(crate) fn apply(
             item => {
                 let name = group.as_ref().ok_or(MalformedValue)?;
                 let apply = |_: &StreamEntries, group: &mut ConsumerGroup| {
-                    apply_to(group, item, &mut reader, &mut consumers, clock_offset_ms)
+                    apply_to(group, item, reader, &mut consumers, clock_offset_ms)
                 };
                 copy.edit_group(name, apply).ok_or(MalformedValue)??;
             }
         }
     }
-
-    // The first ID is computed from the nodes, so the metadata is replaced after them.
-    copy.entries_mut().replace_meta(meta);
     Ok(())
 }
 

@@ -74,7 +74,7 @@ fn put_meta(length: u64, meta: &StreamMeta, out: &mut Vec<u8>) {
 }
 
 /// Encodes an ID as two numbers.
-pub(super) fn put_id(id: StreamId, out: &mut Vec<u8>) {
+pub(crate) fn put_id(id: StreamId, out: &mut Vec<u8>) {
     put_length(out, id.ms);
     put_length(out, id.seq);
 }
@@ -108,7 +108,7 @@ pub(super) fn read_raw_id(reader: &mut RdbReader<'_>) -> Result<StreamId, Malfor
 }
 
 /// Decodes an ID of two numbers.
-pub(super) fn read_id(reader: &mut RdbReader<'_>) -> Result<StreamId, MalformedValue> {
+pub(crate) fn read_id(reader: &mut RdbReader<'_>) -> Result<StreamId, MalformedValue> {
     Ok(StreamId::new(reader.number()?, reader.number()?))
 }
 

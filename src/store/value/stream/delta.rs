@@ -92,11 +92,6 @@ impl Stream {
         self.edit_dirty_elements(|dirty| dirty.stop_tracking(tracker));
     }
 
-    /// The current tracker with this purpose, if there is one.
-    pub(crate) fn tracker(&self, tracker: Tracker) -> Option<TrackerId> {
-        self.entries.dirty_elements.tracker(tracker)
-    }
-
     fn edit_dirty_elements(&mut self, edit: impl Fn(&mut DirtyElements)) {
         for (name, group) in &mut self.groups {
             self.groups_bytes -= group_bytes(name, group);

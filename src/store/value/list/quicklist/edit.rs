@@ -224,16 +224,6 @@ impl QuickList {
         Some(self.chunks.len() - kept_chunks + usize::from(kept_elements < copy.len))
     }
 
-    /// Plain bytes of the chunks that a copy lacks. `None` if the tracker does not track this list.
-    pub(crate) fn changed_bytes(&self, id: TrackerId) -> Option<usize> {
-        let kept = &self.trackers.get(id)?.kept;
-        let starts = [0].into_iter().chain(kept.iter().map(|it| it.chunks.end));
-        let ends = kept.iter().map(|it| it.chunks.start);
-        let gaps = starts.zip(ends.chain([self.chunks.len()]));
-        let chunks = gaps.flat_map(|(start, end)| self.chunks.range(start..end));
-        Some(chunks.map(ListChunk::plain_len).sum())
-    }
-
     /// Passes the steps of the next edit to `visit`, with about `bytes` of new chunks at most.
     /// Elements behind the last step are dropped. Returns the length of the copy before this edit,
     /// or `None` if the tracker does not track this list.
