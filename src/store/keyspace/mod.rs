@@ -260,7 +260,13 @@ impl Keyspace {
     pub fn try_lock_for(&self, shard: usize, limit: Duration) -> Option<ShardGuard<'_>> {
         debug_assert_may_wait_for_shards();
         let shared = &self.shards[shard];
-        let locked = shared.shard.try_write_for(limit)?;
+        // A wait first yields the core several times, even with a limit of zero. On a busy host,
+        // each of these costs a time slice.
+        let locked = if limit.is_zero() {
+            shared.shard.try_write()?
+        } else {
+            shared.shard.try_write_for(limit)?
+        };
         Some(ShardGuard::new(self, shard, shared, locked))
     }
 
