@@ -11,7 +11,7 @@
 //! next one. That happens at a flush, a purge, and the bound on its memory.
 
 use std::collections::BTreeSet;
-use std::mem::{replace, take};
+use std::mem::replace;
 
 use ahash::RandomState;
 use serde::{Deserialize, Serialize};
@@ -148,21 +148,31 @@ impl Journal {
 
     fn add_checkpoint(&mut self, checkpoint: Checkpoint, trims: bool) {
         let has_checkpoint = |section: &Section| section.checkpoint.is_some();
-        let mut sections = Vec::from(take(&mut self.sections));
-        if let Some(latest) = sections.iter().rposition(has_checkpoint) {
-            if trims {
-                sections.drain(..latest);
-            } else if sections.iter().filter(|it| has_checkpoint(it)).count() >= CHECKPOINTS_MAX {
-                sections[latest].checkpoint = None;
-                sections.pop_if(|last| last.names.bytes() == 0);
-            }
-        }
-
-        sections.push(Section {
+        let Sections { earlier, last } = &mut self.sections;
+        let mut previous = last.replace(Section {
             checkpoint: Some(checkpoint),
             names: KeyNames::default(),
         });
-        self.sections = sections.into();
+
+        if trims {
+            let kept_from = match &previous {
+                Some(section) if has_checkpoint(section) => earlier.len(),
+                _ => earlier.iter().rposition(has_checkpoint).unwrap_or(0),
+            };
+            earlier.drain(..kept_from);
+        } else {
+            let all = earlier.iter_mut().chain(&mut previous);
+            let mut with_checkpoint = all.filter(|section| has_checkpoint(section));
+            if let Some(latest) = with_checkpoint.nth(CHECKPOINTS_MAX - 1) {
+                latest.checkpoint = None;
+                previous.take_if(|section| section.names.bytes() == 0);
+            }
+        }
+
+        // Most journals keep one earlier section, and so keep their allocation.
+        earlier.reserve_exact(previous.iter().len());
+        earlier.extend(previous);
+        earlier.shrink_to_fit();
         self.has_new_replica = false;
         self.has_other_records = false;
     }
