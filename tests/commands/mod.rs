@@ -10,6 +10,7 @@ mod counters;
 mod coverage;
 mod dump;
 mod expiry;
+mod fast_path;
 mod fill_leases;
 mod flush;
 mod functions;
