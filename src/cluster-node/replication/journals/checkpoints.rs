@@ -5,6 +5,7 @@
 //! a new replica or without a journal gets one. A wrong guess here costs a full copy, and no key.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -39,6 +40,9 @@ pub(crate) async fn run(node: Arc<Node>) {
                 let _ = activity.clone().changed().await;
             }
             sleep(PERIOD).await;
+            while node.hub().process.background_paused.load(Ordering::Relaxed) {
+                sleep(PERIOD).await;
+            }
         };
         tokio::select! {
             biased;
