@@ -18,6 +18,10 @@ TITLE_MAX = 46
 # The setups whose rows the chart has: the family `cluster` needs a node of one.
 CHARTED = ("one server", "a node of a cluster")
 WORST_ROWS = 5
+# The setup whose links carry only the replication.
+REPLICATED = "with a replica"
+# A peer sends its replica fewer bytes for each read, as heartbeats, and more for each write.
+REPLICATED_BYTES_MIN = 20
 
 
 @dataclass
@@ -26,11 +30,18 @@ class Result:
     title: str
     # By the server's name. Larder is the first.
     microseconds: dict
+    link_bytes: dict
 
     @property
     def multiple(self):
         ours, *theirs = self.microseconds.values()
         return ours / min(theirs)
+
+    @property
+    def bytes_multiple(self):
+        """None unless the peers replicate the row."""
+        ours, *theirs = self.link_bytes.values()
+        return ours / min(theirs) if min(theirs) >= REPLICATED_BYTES_MIN else None
 
 
 def mean(results):
@@ -53,6 +64,27 @@ def print_setup(title, results, seed):
         f"\nThe geometric mean of {len(results)} rows is {mean(results):.2f}, with the seed {seed}.\n",
         flush=True,
     )
+    if title == REPLICATED and (rows := by_bytes(results)):
+        print(bytes_table(rows), end="\n\n", flush=True)
+
+
+def by_bytes(results):
+    """The rows that are replicated, the worst first."""
+    replicated = (result for result in results if result.bytes_multiple)
+    return sorted(replicated, key=lambda result: -result.bytes_multiple)
+
+
+def bytes_table(results):
+    head = ["multiple", *(f"{name}, bytes" for name in results[0].link_bytes), "to the replica"]
+    rows = [
+        [
+            f"{one.bytes_multiple:.2f}",
+            *(f"{size:,.0f}" for size in one.link_bytes.values()),
+            f"`{one.title}`",
+        ]
+        for one in results
+    ]
+    return publish.table(head, rows)
 
 
 def x_of(multiple):
@@ -118,6 +150,12 @@ def update(results, options):
         ]
 
     head = ["setup", "rows", "geometric mean", "rows above 1.1", "the worst rows"]
-    publish.replace(
-        publish.BENCHMARKS, "wide", publish.table(head, itertools.starmap(cells, results.items()))
-    )
+    replicated = by_bytes(results[REPLICATED])
+    bytes_mean = statistics.geometric_mean(result.bytes_multiple for result in replicated)
+    parts = [
+        publish.table(head, itertools.starmap(cells, results.items())),
+        f"{len(replicated)} rows write. In the geometric mean, they send the replica "
+        f"{bytes_mean:.2f} times the bytes of the peers.\nThese send the most:",
+        bytes_table(replicated[:WORST_ROWS]),
+    ]
+    publish.replace(publish.BENCHMARKS, "wide", *parts)

@@ -2,6 +2,7 @@
 
 import itertools
 import random
+import re
 import ssl
 import subprocess
 import tempfile
@@ -52,6 +53,21 @@ class Target:
 
     def cpu_seconds(self):
         return sum(server.cpu_seconds() for server in self.servers)
+
+    def link_bytes(self):
+        """The bytes that the servers have sent each other on their open connections."""
+        if len(self.servers) == 1:
+            return 0
+
+        pids = {str(server.process.pid) for server in self.servers}
+        listing = subprocess.check_output(["ss", "-HOtinp", "state", "established"], text=True)
+        sockets = {}
+        for line in listing.splitlines():
+            if pids & set(re.findall(r"pid=(\d+)", line)):
+                local, peer = line.split()[2:4]
+                received = re.search(r"bytes_received:(\d+)", line)
+                sockets[local, peer] = int(received[1]) if received else 0
+        return sum(size for (local, peer), size in sockets.items() if (peer, local) in sockets)
 
     def replace_data(self, requests):
         with closing(self.connect()) as client:
