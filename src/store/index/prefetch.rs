@@ -9,8 +9,8 @@
 //!
 //! Prefetching holds one lock at a time, and only for one step of the keys in its shard. A step
 //! reads what the one before has asked for, and asks for the next cache line. That line loads while
-//! the shard is free again, because a prefetch does not delay the release of a lock. Prefetching never waits for
-//! a lock: it skips a shard that is taken.
+//! the shard is free again, because a prefetch does not delay the release of a lock. Prefetching
+//! never waits for a lock: it skips a shard that is taken.
 
 use std::ops::RangeInclusive;
 
@@ -144,7 +144,7 @@ type TargetSet = u16;
 const _: () = assert!(PREFETCHED_KEYS_MAX <= TargetSet::BITS as usize);
 
 /// The targets of [`Keyspace::prefetch_batch`], grouped by their shards.
-struct Batch<'a> {
+struct ShardGroups<'a> {
     keyspace: &'a Keyspace,
     targets: &'a mut [PrefetchTarget],
     by_shard: [TargetSet; SHARDS_MAX],
@@ -153,7 +153,7 @@ struct Batch<'a> {
 impl Keyspace {
     /// Prefetches the cache lines that up to [`PREFETCHED_KEYS_MAX`] commands will read.
     pub fn prefetch_batch(&self, targets: &mut [PrefetchTarget], depth: PrefetchDepth) {
-        let mut batch = Batch::new(self, targets);
+        let mut batch = ShardGroups::new(self, targets);
         let cold = batch.group_cold();
 
         let in_directories = batch.step(cold, |db, target| {
@@ -177,7 +177,7 @@ impl Keyspace {
     }
 }
 
-impl<'a> Batch<'a> {
+impl<'a> ShardGroups<'a> {
     #[inline(always)]
     fn new(keyspace: &'a Keyspace, targets: &'a mut [PrefetchTarget]) -> Self {
         Self {
@@ -326,7 +326,7 @@ fn probable_object(db: &Db, target: &PrefetchTarget) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Batch, PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget};
+    use super::{PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget, ShardGroups};
     use crate::db::ExpiryUpdate;
     use crate::keyspace::Keyspace;
     use crate::replication::tests::{START_MS, keyspace, set};
@@ -350,7 +350,7 @@ mod tests {
     fn a_step_holds_only_the_lock_of_its_own_shard() {
         let keyspace = keyspace(3, Policy::AllkeysLru, 1);
         let mut targets = targets_in(&keyspace);
-        let mut batch = Batch::new(&keyspace, &mut targets);
+        let mut batch = ShardGroups::new(&keyspace, &mut targets);
         let all = batch.group_cold();
 
         let has_run = batch.step(all, |_, target| {

@@ -292,9 +292,9 @@ impl LogWriter<'_> {
     /// Seals the open changeset, and keeps about `sealed_bytes_max` of sealed changesets. `None` if
     /// nothing has changed, or if the log is dropped.
     ///
-    /// Each node holds a changeset in one piece. So a collection or its edits that would take more than
-    /// `collection_bytes_max` in it drops the log, and replicas copy that key in parts. Until then
-    /// its database has no replica, so this bound should be as high as the memory allows.
+    /// Each node holds a changeset in one piece. So a collection or its edits that would take more
+    /// than `collection_bytes_max` in it drops the log, and replicas copy that key in parts. Until
+    /// then its database has no replica, so this bound should be as high as the memory allows.
     pub(super) fn seal(
         &mut self,
         sealed_bytes_max: usize,

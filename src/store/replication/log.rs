@@ -1,8 +1,8 @@
 //! The replication log of one database in one shard.
 //!
-//! Small changes are encoded at once, in order. Long values and edited collections are only listed
-//! by name. They are encoded when the changeset is sealed, in the state that they have then, so a
-//! value that changes often is sent once.
+//! Edits and short values are encoded at once, in order. Long new values are only listed by name.
+//! They are encoded when the changeset is sealed, in the state that they have then, so a value that
+//! is often replaced is sent once.
 //!
 //! Reads are no changes. Their records gather apart, and join a changeset only when the reader of
 //! the log asks for that, or when they are many. So they cause no message of their own.
@@ -77,7 +77,8 @@ pub(crate) struct ReplicationLog {
     pub(super) has_gap: bool,
     /// The buffer for the next edit.
     edit_buffer: Vec<u8>,
-    /// The changes before `records`: long edits and, during a seal, long values, with those between.
+    /// The changes before `records`: long edits and, during a seal, long values, with those
+    /// between.
     segments: Vec<Segment>,
     pub(super) segment_bytes: usize,
     /// The bytes that the compressed values of the open changeset would add if they were plain.

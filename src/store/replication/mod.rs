@@ -9,7 +9,6 @@
 //! export       the copy at the source: scan and dirty keys
 //! dirty_keys   keys that changed during a copy and must be sent again
 //! incoming     applies records to hidden slots at the target
-//! hidden_key   what a record does to its key there
 //! slots        hides, shows and purges whole slots
 //!
 //! log          the changes of one database in one shard, in order
@@ -28,7 +27,6 @@ pub mod digest;
 pub mod dirty_keys;
 pub(crate) mod encode;
 pub mod export;
-mod hidden_key;
 pub mod incoming;
 pub mod journal;
 pub mod log;

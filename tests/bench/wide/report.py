@@ -152,10 +152,11 @@ def update(results, options):
     head = ["setup", "rows", "geometric mean", "rows above 1.1", "the worst rows"]
     replicated = by_bytes(results[REPLICATED])
     bytes_mean = statistics.geometric_mean(result.bytes_multiple for result in replicated)
-    parts = [
+    publish.replace(
+        publish.BENCHMARKS,
+        "wide",
         publish.table(head, itertools.starmap(cells, results.items())),
         f"{len(replicated)} rows write. In the geometric mean, they send the replica "
         f"{bytes_mean:.2f} times the bytes of the peers.\nThese send the most:",
         bytes_table(replicated[:WORST_ROWS]),
-    ]
-    publish.replace(publish.BENCHMARKS, "wide", *parts)
+    )

@@ -8,8 +8,8 @@ use support::cluster::{Cluster, SHORT_TIMEOUT};
 use support::data::rounds;
 use support::frame::Frame;
 
-/// `#` stands for the number of a key, `%` for a small number, `@` for a name, `$` for a long value,
-/// and `&` for many names. Collections so grow through all their encodings.
+/// `#` stands for the number of a key, `%` for a small number, `@` for a name, `$` for a long
+/// value, and `&` for many names. Collections so grow through all their encodings.
 const EDITS: &[&str] = &[
     "APPEND string:# $",
     "SETRANGE string:# % @",

@@ -668,8 +668,8 @@ fn a_long_string_is_shared_with_its_changeset() {
     replica.compare(&primary, START_MS);
 }
 
-/// Applies the next changeset of the first shard. Returns whether its seal is slow, and the number of
-/// long steps.
+/// Applies the next changeset of the first shard. Returns whether its seal is slow, and the number
+/// of long steps.
 fn replicate_changeset(primary: &Keyspace, replica: &mut Replica) -> (bool, usize) {
     let is_slow = primary.lock(0).is_slow_to_seal();
     let changeset = primary.lock(0).seal().expect("a change");

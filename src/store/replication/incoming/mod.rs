@@ -13,10 +13,13 @@
 //! Records name their keys, but not their database. The caller knows it from the slots of the copy
 //! or of the atomic batch.
 
+mod hidden_key;
+
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use self::hidden_key::{HiddenKey, IncomingEntry};
 use crate::compression::elements::arrival::{Arrival, ArrivingKey};
 use crate::compression::{DetachedValue, Dictionary};
 use crate::db::Db;
@@ -26,7 +29,6 @@ use crate::key::{Key, ShardMap};
 use crate::keyspace::guard::ShardGuard;
 use crate::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace, OutOfMemory};
 use crate::memory::arena::ArenaFull;
-use crate::replication::hidden_key::{HiddenKey, IncomingEntry};
 use crate::replication::record::{BodyKind, EntryMeta, LONG_VALUE_BYTES, Record, RecordError};
 use crate::replication::send_buffer::SLICE_BYTES;
 use crate::replication::slots::PURGED_PER_STEP;
