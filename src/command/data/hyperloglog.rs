@@ -18,8 +18,10 @@ use larder_hub::pubsub::keyspace_events::EventClass;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
+use larder_store::db::hyperloglog::RaiseError;
 use larder_store::db::{ExpiryUpdate, Found, NewString};
 use larder_store::key::Key;
+use larder_store::value::edit::Raise;
 use larder_store::value::hll::{self, CorruptHll, HllEncoding, REGISTERS, Registers, sparse};
 
 /// Rows of the command table.
@@ -145,17 +147,21 @@ fn add_copied(
     elements: Args<'_>,
 ) -> Result<u64, Error> {
     let sparse_max = cx.thresholds().hll_sparse_max_bytes;
-    let mut bytes = copy_or_empty(cx, key, found);
-    let mut changes = u64::from(found.is_none());
-    for element in elements.iter() {
+    let raises = elements.iter().map(|element| {
         let (index, value) = hll::register_for(element);
-        changes += u64::from(hll::raise(&mut bytes, index, value, sparse_max).map_err(corrupted)?);
-    }
-    if changes > 0 {
-        hll::invalidate(&mut bytes);
-        put(cx, key, found, &bytes)?;
-    }
-    Ok(changes)
+        Raise {
+            index,
+            value,
+            sparse_max,
+        }
+    });
+
+    let now_ms = cx.now_ms;
+    let raised = cx.data.db(key).raise_registers(key, found, raises, now_ms);
+    raised.map_err(|error| match error {
+        RaiseError::Corrupt => corrupted(CorruptHll),
+        RaiseError::Full => Error::OutOfMemory,
+    })
 }
 
 fn pfcount(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

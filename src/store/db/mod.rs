@@ -19,6 +19,7 @@
 //! put          writes of whole entries
 //! compress     writes of compressed values, and changes of a value's form
 //! string_edit  edits of strings
+//! hyperloglog  edits of HyperLogLogs that need a copy
 //! collections  typed editing of the other values
 //! rename       RENAME, COPY and MOVE
 //! remove       removal of keys and of whole slots, and the end of a TTL
@@ -36,6 +37,7 @@
 
 pub mod collections;
 pub(crate) mod compress;
+pub mod hyperloglog;
 mod notify;
 pub mod put;
 mod read;

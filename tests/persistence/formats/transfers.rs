@@ -214,7 +214,7 @@ fn changes_of_large_collections_are_frozen() {
 #[test]
 fn edits_are_frozen() {
     const COMMANDS: &str = "\
-        SET k 0123456789; SETRANGE k 2 ab; APPEND k c; DEL k;\
+        SET k 0123456789; SETRANGE k 2 ab; APPEND k c; DEL k; PFADD k a; PFADD k b; DEL k;\
         RPUSH k a b c d e f g h; LPUSH k x y; RPOP k; LPOP k 2; LTRIM k 1 4; LSET k -1 z;\
         LINSERT k AFTER c w; LREM k -1 w; DEL k;\
         SADD k a; SADD k b; SREM k a; DEL k;\

@@ -1,6 +1,7 @@
 //! What the records of another node do to one key, under the lock of its shard.
 
 use crate::db::collections::{EditError, EditOutcome, KeyOutcome};
+use crate::db::hyperloglog::RaiseError;
 use crate::db::put::NewValue;
 use crate::db::{Db, Found};
 use crate::entry::{AccessStats, Metadata};
@@ -8,7 +9,7 @@ use crate::key::Key;
 use crate::replication::incoming::ApplyError;
 use crate::replication::record::EntryMeta;
 use crate::string_attributes::{Attributes, Freshness};
-use crate::value::edit::{self, Editable, Replay, StringEdit};
+use crate::value::edit::{self, Editable, RegisterEdit, Replay, StringEdit};
 use crate::value::hash::Hash;
 use crate::value::list::List;
 use crate::value::set::Set;
@@ -206,10 +207,14 @@ impl<'a> HiddenKey<'a> {
     }
 
     fn edit_string(&mut self, found: Found, edit: &[u8], now_ms: u64) -> Result<bool, ApplyError> {
-        let Self { db, key } = self;
-        let Some(present) = db.string(found).map(|string| string.len()) else {
+        let Some(present) = self.db.string(found).map(|string| string.len()) else {
             return Ok(false);
         };
+        if let Some(edit) = RegisterEdit::decode(edit) {
+            return self.raise_registers(found, &edit, now_ms);
+        }
+
+        let Self { db, key } = self;
         let Some(StringEdit { writes, length }) = StringEdit::decode(edit, present) else {
             return Ok(false);
         };
@@ -235,6 +240,26 @@ impl<'a> HiddenKey<'a> {
             }
         })?;
         Ok(true)
+    }
+
+    fn raise_registers(
+        &mut self,
+        found: Found,
+        edit: &RegisterEdit,
+        now_ms: u64,
+    ) -> Result<bool, ApplyError> {
+        let Self { db, key } = self;
+        let changes =
+            match db.raise_registers(key, Some(found), edit.raises.iter().copied(), now_ms) {
+                Ok(changes) => changes,
+                Err(RaiseError::Corrupt) => return Ok(false),
+                Err(RaiseError::Full) => return Err(ApplyError::OutOfMemory),
+            };
+
+        let length = db
+            .peek(key)
+            .and_then(|found| Some(db.string(found)?.len() as u64));
+        Ok(changes == edit.raises.len() as u64 && length == Some(edit.length))
     }
 
     /// Counts a read of an incoming entry. The key may have been removed or written since.

@@ -9,7 +9,7 @@ use super::{START_MS, each_shard, entries, keyspace, migrating_slots, remove, se
 use crate::db::ExpiryUpdate;
 use crate::keyspace::Keyspace;
 use crate::replication::record::PART_BYTES;
-use crate::value::edit::{EditRecord, Editable, Editor, Replay};
+use crate::value::edit::{EditRecord, Editable, Editor, Raise, Replay};
 use crate::value::hash::Hash;
 use crate::value::list::{List, ListEnd};
 use crate::value::set::Set;
@@ -101,6 +101,49 @@ fn a_dense_counter_sends_only_its_changed_registers() {
         });
         assert!(replica.catch_up(&primary, START_MS) < 48);
     }
+    replica.compare(&primary, START_MS);
+}
+
+/// Adds an element to a counter that becomes dense at 600 bytes.
+fn count(keyspace: &Keyspace, element: u32) {
+    let (index, value) = hll::register_for(&element.to_le_bytes());
+    let raise = Raise {
+        index,
+        value,
+        sparse_max: 600,
+    };
+    let name = name("counter");
+    let key = keyspace.shard_map().key(&name);
+    keyspace
+        .with_slot(key.slot, |db, _| {
+            db.raise_registers(&key, db.peek(&key), once(raise), START_MS)
+        })
+        .expect("it is intact");
+}
+
+#[test]
+fn a_sparse_counter_sends_only_its_changed_registers() {
+    let primary = primary();
+    let mut replica = Replica::of(&primary);
+    for element in 0..500 {
+        count(&primary, element);
+        assert!(replica.catch_up(&primary, START_MS) < 64);
+        assert!(replica.incoming.take_lost_keys().is_empty());
+    }
+    replica.compare(&primary, START_MS);
+}
+
+#[test]
+fn a_register_that_does_not_rise_at_the_replica_does_not_fit() {
+    let primary = primary();
+    count(&primary, 1);
+    let mut replica = Replica::of(&primary);
+    count(&replica.keyspace, 2);
+
+    count(&primary, 2);
+    replica.catch_up(&primary, START_MS);
+
+    assert_eq!(repair(&primary, &mut replica), [name("counter")]);
     replica.compare(&primary, START_MS);
 }
 

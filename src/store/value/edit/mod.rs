@@ -23,7 +23,8 @@ mod string;
 mod zset;
 
 pub use stream::GroupEditor;
-pub(crate) use string::StringEdit;
+pub use string::Raise;
+pub(crate) use string::{RegisterEdit, StringEdit};
 
 use std::ops::Deref;
 

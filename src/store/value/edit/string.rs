@@ -1,17 +1,21 @@
 //! The edits of a string.
 //!
 //! ```text
-//! 1 write  offset · bytes      the offset is within the string, or at its end
+//! 1 write  offset · bytes                          the offset is within the string, or at its end
+//! 2 raise  register · value · most sparse bytes    of a HyperLogLog, whose bytes may move
 //! ```
+//! An edit has only one of these operations, any number of times.
 
 use std::ops::Range;
 
 use smallvec::SmallVec;
 
 use super::{EditRecord, Editor, read_operations};
+use crate::value::hll::REGISTERS;
 use crate::value::rdb::require;
 
 const WRITE: u8 = 1;
+const RAISE: u8 = 2;
 /// A write behind this offset may reallocate the string, which takes some milliseconds.
 const FAST_OFFSET_MAX: usize = 8 << 20;
 
@@ -22,6 +26,13 @@ impl EditRecord {
         self.length = Some(string.len());
         self.put(WRITE).put_count(changed.start);
         self.put_text(&string[changed]);
+    }
+
+    /// Records that a register has risen, which has left the string with this length.
+    pub(crate) fn put_raise(&mut self, raise: Raise, length: usize) {
+        self.length = Some(length);
+        self.put(RAISE).put_count(raise.index).put(raise.value);
+        self.put_count(raise.sparse_max);
     }
 }
 
@@ -79,5 +90,39 @@ impl<'a> StringEdit<'a> {
             Ok(())
         });
         (expected == Ok(length as u64)).then_some(Self { writes, length })
+    }
+}
+
+/// The arguments of [`hll::raise`](crate::value::hll::raise).
+#[derive(Clone, Copy, Debug)]
+pub struct Raise {
+    pub index: usize,
+    pub value: u8,
+    pub sparse_max: usize,
+}
+
+/// A decoded edit of a HyperLogLog's registers.
+pub(crate) struct RegisterEdit {
+    pub raises: SmallVec<Raise, 2>,
+    /// The length of the string afterwards.
+    pub length: u64,
+}
+
+impl RegisterEdit {
+    /// `None` if it is another edit, or invalid.
+    pub(crate) fn decode(edit: &[u8]) -> Option<Self> {
+        let mut raises = SmallVec::new();
+        let length = read_operations(edit, |operation, reader| {
+            require(operation == RAISE)?;
+            let raise = Raise {
+                index: reader.length()?,
+                value: reader.byte()?,
+                sparse_max: reader.length()?,
+            };
+            raises.push(raise);
+            require(raise.index < REGISTERS)
+        });
+        let length = length.ok().filter(|_| !raises.is_empty())?;
+        Some(Self { raises, length })
     }
 }
