@@ -209,7 +209,7 @@ const ODD: u64 = 0x9E37_79B9_7F4A_7C15;
 const TOP_LEVEL: u64 = u64::MAX;
 
 /// A name in three words, with its scope. In the index, that is [`TOP_LEVEL`] or the container's
-/// ID. Packed names are equal exactly if scope and name are.
+/// ID. Different names or scopes never pack to the same words.
 #[derive(Clone, Copy)]
 struct PackedName {
     words: [u64; 3],

@@ -39,7 +39,8 @@ pub(crate) const ATOMIC_BATCH_BYTES_MAX: usize = 64 << 20;
 /// Edits are recorded while the open changeset has less than this. Then their keys are listed, so
 /// that a long transaction does not fill the log.
 const EDITS_BYTES_MAX: usize = ATOMIC_BATCH_BYTES_MAX / 2;
-/// A longer key is listed whenever it changes, because only then can it be split into records.
+/// Longest name of a key whose changes are recorded at once. A key with a longer name is sent whole
+/// when the changeset is sealed, because only a whole entry can be split over several records.
 pub(crate) const RECORDED_KEY_BYTES_MAX: usize = PART_BYTES / 4;
 const RETAINED_EDIT_BYTES_MAX: usize = 4096;
 /// Larger buffers are not kept for the next changeset, because they would take the room of keys.

@@ -15,7 +15,7 @@
 //! metadata  flags (bit 0 raw · bit 1 expires · bits 2–3 queue · bits 4–5 frequency · bit 6 attributes)
 //!           · body (0 string · 1 to 6 packed encoding · 16 value in DUMP's format · 17 compressed ·
 //!           32 a part of a collection, plus 1 for the first and 2 for the last · 36 changed elements of one ·
-//!           37 an [edit](crate::value::edit) · 38 one that takes long)
+//!           37 an [edit](crate::value::edit) · 38 an edit that is slow to apply)
 //!           · last access (8 bytes, little-endian) · expiration, if flagged
 //!           · bytes of the attributes · attributes, if flagged
 //! ```

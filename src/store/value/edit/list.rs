@@ -4,7 +4,7 @@
 //! 1 push    end · number of elements · elements
 //! 2 take    end
 //! 3 pop     end · number of elements
-//! 4 trim    index of the first element that stays · number of those that stay
+//! 4 trim    index of the first element to keep · number of elements to keep
 //! 5 set     index · element
 //! 6 insert  side · pivot · element
 //! 7 remove  end · number of elements · element

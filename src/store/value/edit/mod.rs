@@ -32,7 +32,8 @@ use crate::value::rdb::{MalformedValue, RdbReader, put_length, require};
 use crate::value::{Thresholds, Typed, ValueType};
 
 const END: u8 = 0;
-/// Stands for a length that may differ between nodes.
+/// Tells the replica not to check the length. A hash with TTLs needs that, because each node
+/// removes its expired fields at another time.
 const ANY_LENGTH: u64 = u64::MAX;
 /// An operation that visits more elements than this may take some milliseconds.
 const FAST_ELEMENTS_MAX: usize = 10_000;

@@ -86,7 +86,8 @@ impl Editor<'_, Box<Stream>> {
     /// See [`StreamEntries::trim`].
     pub fn trim(&mut self, trim: Trim) -> u64 {
         let removed = self.value.entries_mut().trim(trim);
-        // The nodes of a replica may end elsewhere, so it trims exactly.
+        // An approximate trim removes whole listpacks, and a replica may divide its entries into
+        // others. So it gets the resulting length.
         let length = self.entries().length();
         self.record_if(removed > 0, |record| {
             record.put(TRIM).put_number(length);
