@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use larder::base::lock::Mutex;
@@ -73,6 +73,7 @@ struct Machine {
     /// The virtual time at which the queue of a narrow network is empty.
     network_idle_at: Duration,
     disk_write_ms: Arc<AtomicU64>,
+    is_listening: bool,
 }
 
 /// The sender and the receiver of a packet.
@@ -82,6 +83,8 @@ pub type Route = [IpAddr; 2];
 pub struct Ailments {
     machines: Mutex<BTreeMap<IpAddr, Machine>>,
     rng: Mutex<Rng>,
+    /// A partition drops attempts to connect. Otherwise it refuses them, as some firewalls do.
+    pub has_silent_partitions: AtomicBool,
 }
 
 impl Ailments {
@@ -89,7 +92,19 @@ impl Ailments {
         Self {
             machines: Mutex::default(),
             rng: Mutex::new(Rng::seeded(seed ^ 0x51C4)),
+            has_silent_partitions: AtomicBool::new(false),
         }
+    }
+
+    /// Records whether a process listens on a machine.
+    pub fn set_listening(&self, ip: IpAddr, is_listening: bool) {
+        self.machines.lock().entry(ip).or_default().is_listening = is_listening;
+    }
+
+    /// Whether a refusal from this machine is that of a partition which should have been silent.
+    pub fn drops_refusal(&self, ip: IpAddr) -> bool {
+        self.has_silent_partitions.load(Ordering::Relaxed)
+            && self.machines.lock().entry(ip).or_default().is_listening
     }
 
     fn set(&self, ip: IpAddr, ailment: Option<Ailment>) {

@@ -113,13 +113,11 @@ impl Clients {
         let words: Vec<&str> = write.words.iter().map(String::as_str).collect();
         let Some(reply) = host.ask(&words) else {
             let node = host.node().expect("the node has just answered");
-            let awaits_replica = node
-                .hub()
-                .replication
-                .is_unresponsive(slot_of(key.as_bytes()));
+            let hub = node.hub();
             assert!(
-                awaits_replica,
-                "{words:?} waits on {}, whose replicas respond",
+                hub.replication.is_unresponsive(slot_of(key.as_bytes()))
+                    || hub.keyspace.awaits_older_victims(),
+                "{words:?} waits on {}, whose replicas respond and which expects no evictions",
                 host.name
             );
             // The client gives the write up, which must have changed nothing.

@@ -187,6 +187,9 @@ impl World {
         world.replicas = replicas;
         world.failure_grace_s = SHORT_GRACE_S;
         world.clients.flushes = true;
+        // Without replicas, a node whose port refuses connections gets no grace period (S5).
+        let has_silent_partitions = &world.ailments.has_silent_partitions;
+        has_silent_partitions.store(replicas == 0, Ordering::Relaxed);
         // One of four seeds in a row, with changing numbers of replicas.
         world.compresses |= (seed + seed / 4) % 4 == 1;
         if seed / 4 % 4 == 1 {

@@ -257,7 +257,10 @@ impl SimNet {
             }
             sleep_until(self.ailments.transmit(route, 0, now())).await;
         }
-        TcpStream::connect(to).await
+        match TcpStream::connect(to).await {
+            Err(_) if self.ailments.drops_refusal(to.ip()) => pending().await,
+            connected => connected,
+        }
     }
 }
 
@@ -274,6 +277,7 @@ impl Net for SimNet {
     fn listen(&self, at: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn PeerListener>>> {
         Box::pin(async move {
             let listener = TcpListener::bind(at).await?;
+            self.ailments.set_listening(self.ip, true);
             let net = self.clone();
             Ok(Box::new(Accept { listener, net }) as Box<dyn PeerListener>)
         })
@@ -282,6 +286,12 @@ impl Net for SimNet {
     /// The address of a simulated host never changes.
     fn local_ip_for(&self, _: SocketAddr) -> Option<IpAddr> {
         None
+    }
+}
+
+impl Drop for Accept {
+    fn drop(&mut self) {
+        self.net.ailments.set_listening(self.net.ip, false);
     }
 }
 
