@@ -294,10 +294,9 @@ fn stalled_readers_and_writers_are_closed_in_place_of_larger_requests() {
         while count(&mut client, "evicted_clients") == 0 {
             stalled.push(stall(&server, request));
         }
-        // A stalled client weighs its bytes once more for each second. The kernel may take most of
-        // a reply, and the rest must still outweigh the large request.
+        // A stalled client weighs its bytes once more for each second.
         wait_until("they are idle", || {
-            client.advance_clock(1_000_000);
+            client.advance_clock(10_000);
             let list = client.line("CLIENT LIST");
             list.text().matches(" idle=0 ").count() <= 1
         });

@@ -18,6 +18,7 @@ pub const REPLY_LIMIT: Duration = Duration::from_secs(30);
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 /// The payload of a TCP segment in a packet of 1,500 bytes.
 const ETHERNET_SEGMENT_BYTES: u32 = 1460;
+const SMALL_BUFFER_BYTES: usize = 32 * 1024;
 
 pub struct Client {
     stream: TcpStream,
@@ -37,11 +38,12 @@ impl Client {
         Self::over(TcpStream::connect_timeout(&address, CONNECT_LIMIT)?)
     }
 
-    /// Connects with the segments of a real network. With those of loopback, the kernel takes
+    /// Connects with the segments of a real network, and a small buffer. Otherwise the kernel takes
     /// megabytes of replies at once, which then are no memory of the server.
     pub fn connect_with_small_segments(address: SocketAddr) -> Result<Client> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
         socket.set_tcp_mss(ETHERNET_SEGMENT_BYTES)?;
+        socket.set_recv_buffer_size(SMALL_BUFFER_BYTES)?;
         socket.connect_timeout(&address.into(), CONNECT_LIMIT)?;
         Self::over(socket.into())
     }
