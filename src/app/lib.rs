@@ -304,13 +304,21 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         Arc::clone(&keyspace),
     );
 
+    let mut clients = Clients::default();
+    let mut router = SlotRouter::standalone();
+    if config.is_clustered() {
+        clients.take_own_ids(rng.next_u64());
+        router = SlotRouter::clustered();
+        pubsub.subscriber_counts.enable();
+    }
+
     let hub = Arc::new(Hub {
         staging: Default::default(),
         config: store,
         keyspace,
         keyspace_events: events,
         rules,
-        clients: Clients::default(),
+        clients,
         write_order: WriteOrder::new(config.worker_count()),
         pubsub,
         tracking,
@@ -318,11 +326,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         key_shapes: Default::default(),
         purges: Default::default(),
         overviews: Default::default(),
-        cluster: ClusterHandle::new(if config.is_clustered() {
-            SlotRouter::clustered()
-        } else {
-            SlotRouter::standalone()
-        }),
+        cluster: ClusterHandle::new(router, clock.clone()),
         settings_installer: &NewSettings,
         sentinel: Sentinel::default(),
         replication,

@@ -13,7 +13,7 @@ pub const LARDER_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Raise it with each change of a message, of the meaning of a slot table change, or of the
 /// checksums of keys. `tests/persistence/formats` notices a change of the bytes. The greeting and
 /// the length of the opening never change, so that any two versions can name the reason.
-pub const PROTOCOL_VERSION: u16 = 13;
+pub const PROTOCOL_VERSION: u16 = 14;
 static COMMIT: OnceLock<&str> = OnceLock::new();
 
 /// A version of Redis, which clients compare numerically.

@@ -4,6 +4,9 @@
 //! reason in place of an error. A command that blocks on keys, such as BLPOP, has queues of its
 //! own.
 
+/// Interval at which a request in a queue checks what it waits for.
+const QUEUE_CHECK_MS: u32 = 250;
+
 /// Why a request must run again, and so what its connection does in between.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryReason {
@@ -24,14 +27,16 @@ pub enum WakeEvent {
     SlotsChanged,
     /// A long script has released its shards or the script lock.
     ScriptEnded,
-    /// The order of writes lets further writes run.
-    TurnCame,
+    /// All workers have finished a round of the order of writes.
+    RoundEnded,
     /// An attempt to save a snapshot has ended.
     SaveEnded,
     /// A change of the cluster or of its agreed settings has been accepted or refused.
     ProposalEnded,
     /// There is a new overview of the cluster.
     OverviewPublished,
+    /// The other nodes know of further changes of this node's subscriptions.
+    SubscribersAnnounced,
     /// Another node has confirmed that it sends its keyspace events.
     EventsConfirmed,
 }
@@ -53,13 +58,16 @@ pub enum Wait {
     Lease,
     /// The users and settings of the cluster that this node is joining, for a few seconds.
     Joining,
-    /// Its turn in the order of writes, until a script that it
-    /// waits for is over `busy-reply-threshold`.
+    /// The end of its round in the order of writes.
+    Round,
+    /// The writes of clients that have left, until a script is over `busy-reply-threshold`.
     Turn,
     /// The replies to the earlier requests that the gateway has forwarded.
     Forwarded,
     /// The end of a long script, until that is over `busy-reply-threshold`.
     Script,
+    /// The end of the requests over several slots that have reserved its slot before it came.
+    Reservation,
     /// Room in the queue of the script thread, or that thread's start of a script.
     ScriptThread,
     /// Memory, which the training of a dictionary may free, or the evictions of another node.
@@ -115,8 +123,8 @@ impl Wait {
         use Fate::{Dropped, Runs};
         use Timer::{Deadline, Never, Polls};
         use WakeEvent::{
-            EventsConfirmed, OverviewPublished, ProposalEnded, SaveEnded, ScriptEnded,
-            SlotsChanged, TurnCame,
+            EventsConfirmed, OverviewPublished, ProposalEnded, RoundEnded, SaveEnded, ScriptEnded,
+            SlotsChanged,
         };
 
         let (event, timer, fate) = match self {
@@ -133,7 +141,7 @@ impl Wait {
 
             // These deadlines are on that clock, too, and CONFIG SET may move some of them.
             Self::Lease | Self::Joining => (Some(SlotsChanged), Polls, Runs),
-            Self::Turn => (Some(TurnCame), Polls, Runs),
+            Self::Round => (Some(RoundEnded), Polls, Runs),
             Self::Script => (Some(ScriptEnded), Polls, Runs),
             // No event says that the script thread has taken a request from its queue.
             Self::ScriptThread => (Some(ScriptEnded), Polls, Runs),
@@ -148,6 +156,9 @@ impl Wait {
             Self::Overview => (Some(OverviewPublished), Never, Runs),
             // The worker that ends a purge wakes its client.
             Self::Purge => (None, Never, Runs),
+            // So does the request before it in these queues, which may be long. The timer only
+            // finds one that lasts too long.
+            Self::Reservation | Self::Turn => (None, Deadline(QUEUE_CHECK_MS), Runs),
             // While replies are missing, the gateway holds the request and their arrival wakes it.
             // So the connection only sees this wait when it is over.
             Self::Forwarded => (None, Deadline(0), Runs),

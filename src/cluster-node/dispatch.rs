@@ -17,7 +17,7 @@ use crate::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
 use crate::control::{duplicate_nodes, recovery};
 use crate::limits::{PEER_INFLIGHT_BYTES, PEER_INFLIGHT_MIN_BYTES};
 use crate::probes;
-use crate::pubsub::forwarding;
+use crate::pubsub::{forwarding, subscriber_counts};
 use crate::replication::journals::differences;
 use crate::reports;
 use crate::rpc::abridged;
@@ -230,6 +230,7 @@ async fn handle_request(
             forwarding::update_event_receivers(node);
             RpcResponse::Done
         }
+        RpcRequest::Subscribers(notice) => subscriber_counts::receive(node, process, notice),
         RpcRequest::GetAlive { within_ns } => {
             let since = node.run_time() - Duration::from_nanos(within_ns);
             let mut alive = node.signs_of_life.since(since);

@@ -26,7 +26,7 @@ use crate::lease::{expiry, holder};
 use crate::limits::BOOTSTRAP_MESSAGES_MAX;
 use crate::probes;
 use crate::pubsub::state::PeerQueues;
-use crate::pubsub::{event_demand, forwarding};
+use crate::pubsub::{event_demand, forwarding, subscriber_counts};
 use crate::replication::journals::checkpoints;
 use crate::replication::{anti_entropy, clock_steps, handover, in_sync, sender};
 use crate::reports;
@@ -458,6 +458,7 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(departure::leave_when_drained(Arc::clone(node)));
     tokio::spawn(status::publish_status(Arc::clone(node), queues));
     tokio::spawn(event_demand::announce(Arc::clone(node)));
+    tokio::spawn(subscriber_counts::announce(Arc::clone(node)));
     tokio::spawn(reports::fetch_when_wanted(Arc::clone(node)));
     tokio::spawn(events::follow_tables(Arc::clone(node)));
     tokio::spawn(events::follow_state(Arc::clone(node)));

@@ -32,6 +32,7 @@
 //! - [`routing`]: the check before each command whether this node serves the slot.
 //! - [`gateway_request_order`]: when the requests that a gateway forwards may start, run again and
 //!   reply.
+//! - [`reservations`]: the order in which requests over several slots get these slots.
 #![warn(unreachable_pub)]
 
 pub mod absences;
@@ -46,6 +47,7 @@ pub mod node_removal;
 pub mod owner_ages;
 pub mod rebalance;
 pub mod replica_placement;
+pub mod reservations;
 pub mod routing;
 pub mod saved_node;
 pub mod sickness;

@@ -19,6 +19,7 @@ use crate::core::wait::Proposal;
 use larder_base::wait::Wait;
 use larder_cluster_rules::slot_table::ChangeError;
 use larder_cluster_rules::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
+use larder_config::param;
 use larder_hub::cluster::AdminError;
 use larder_resp::error::Error;
 
@@ -30,6 +31,18 @@ pub(crate) const LIBRARIES: &str = "libraries";
 pub(crate) const PARAMETERS: &str = "parameters";
 /// The kind of the rules of PREFIX SET: their options, by prefix and database.
 pub(crate) const RULES: &str = "rules";
+
+/// The parameters that must stay the same for a key whose slot moves, or that place its replicas.
+/// In a cluster, CONFIG SET changes them at all nodes.
+pub(crate) const PARAMETER_NAMES: [&str; 7] = [
+    "cluster-announce-replicas",
+    "cluster-write-acks",
+    "compression",
+    "maxmemory-policy",
+    "min-replicas-max-lag",
+    "min-replicas-to-write",
+    "notify-keyspace-events",
+];
 
 /// Budgets for the names and values of each kind.
 const USERS_BYTES: usize = 120 * 1024;
@@ -80,6 +93,12 @@ fn budget_bytes(kind: &str, urgency: Urgency) -> usize {
 
 /// New values by name; `None` removes one.
 pub(crate) type Entries = Vec<(String, Option<Arc<[u8]>>)>;
+
+/// Whether a name or alias is that of an agreed parameter.
+pub(crate) fn is_parameter(name: &[u8]) -> bool {
+    let param = param::find(&String::from_utf8_lossy(name));
+    param.is_some_and(|param| PARAMETER_NAMES.contains(&param.name))
+}
 
 /// Changes settings of one kind to the entries that `plan` derives from the state of this node.
 /// Returns the number of these entries.

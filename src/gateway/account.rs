@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use larder_base::limits::READ_BYTES;
+use larder_command::core::gateway_link::PROVISIONAL;
 use larder_config::Config;
 use larder_config::store::ConfigReader;
 use larder_hub::Hub;
@@ -185,6 +186,14 @@ impl PartReply {
         Self {
             _charge: Charge::new(account, bytes.len()),
             bytes,
+        }
+    }
+
+    /// Removes the mark of a provisional reply, which no client could parse.
+    #[inline]
+    pub(crate) fn make_final(&mut self) {
+        if self.starts_with(PROVISIONAL) {
+            self.bytes.drain(..PROVISIONAL.len());
         }
     }
 

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use crate::account::{Account, Charge, PartReply};
+use crate::claims::Claim;
 use crate::limits::{GATEWAY_REPLY_RESET_BYTES, GATEWAY_REPLY_ROOM_BYTES};
 use larder_command::core::gateway_link::{REPLY_TOO_LARGE, Refusal};
 
@@ -43,6 +44,12 @@ impl ReplyNotifier {
             buffered_bytes: Cell::new(0),
             expected_reply_bytes: Cell::new(GATEWAY_REPLY_ROOM_BYTES),
         })
+    }
+
+    /// Creates the notifier of the present task, which works for the client with this account.
+    pub(crate) async fn for_task(account: Rc<Account>) -> Rc<Self> {
+        let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
+        Self::new(waker, account)
     }
 
     /// See [`Account::make_room`].
@@ -92,6 +99,8 @@ pub(crate) struct UpstreamCall {
     outcome: RefCell<CallOutcome>,
     /// The part of a long reply that has arrived.
     arrived: Cell<Charge>,
+    /// Present for a write, which may run for as long as the call exists.
+    pub claim: Cell<Option<Claim>>,
 }
 
 impl Drop for UpstreamCall {
@@ -107,6 +116,7 @@ impl UpstreamCall {
             notifier: Rc::clone(notifier),
             outcome: RefCell::new(CallOutcome::Pending),
             arrived: Cell::default(),
+            claim: Cell::default(),
         })
     }
 
@@ -120,11 +130,6 @@ impl UpstreamCall {
                 .set(self.notifier.buffered_bytes.get() - reply.len());
         }
         outcome
-    }
-
-    /// Whether the result has yet to arrive, or was taken.
-    pub(crate) fn is_pending(&self) -> bool {
-        matches!(*self.outcome.borrow(), CallOutcome::Pending)
     }
 
     /// Waits for the result. The notifier of the call must wake the present task.

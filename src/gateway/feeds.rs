@@ -10,6 +10,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::{JoinHandle, spawn_local};
@@ -21,6 +22,7 @@ use crate::limits::{
 };
 use crate::link::{append_request, connect, unexpected};
 use crate::plan::{read_bulk, read_integer};
+use larder_command::core::gateway_link::SCRIPT_READ;
 use larder_hub::Hub;
 use larder_hub::tracking::other_nodes::FeedKind;
 
@@ -214,7 +216,7 @@ impl Feed {
             let message = &input[at..at + length];
             at += length;
             match message.first() {
-                Some(b'>') => self.invalidate(message)?,
+                Some(b'>') => self.receive_push(message)?,
                 Some(b'-' | b'!') => return Err(unexpected(message)),
                 _ if self.missing_replies > 0 => self.receive_reply(message),
                 _ => {}
@@ -246,8 +248,17 @@ impl Feed {
         }
     }
 
-    fn invalidate(&self, message: &[u8]) -> io::Result<()> {
+    /// Handles an invalidation, or the name of a key that a client's script has read.
+    fn receive_push(&self, message: &[u8]) -> io::Result<()> {
         let elements = split_elements(message).ok_or(io::ErrorKind::InvalidData)?;
+        if let [kind, client, db, key] = elements[..]
+            && read_bulk(kind) == Some(SCRIPT_READ)
+        {
+            // Its client may have left since.
+            self.record_read(client, db, key);
+            return Ok(());
+        }
+
         match elements.get(1).and_then(|keys| split_elements(keys)) {
             Some(keys) => {
                 let keys: Vec<&[u8]> = keys.into_iter().filter_map(read_bulk).collect();
@@ -257,6 +268,16 @@ impl Feed {
             None => self.invalidate_all(),
         }
         Ok(())
+    }
+
+    fn record_read(&self, client: &[u8], db: &[u8], key: &[u8]) -> Option<()> {
+        let hub = &self.hub;
+        let client = hub.clients.get(read_integer(client)?.cast_unsigned())?;
+        let shard_map = hub.keyspace.map_of(read_integer(db)? as usize);
+        let reader = client.tracking_id.load(Ordering::Relaxed);
+        hub.tracking
+            .record_read(reader, &shard_map.key(read_bulk(key)?));
+        Some(())
     }
 
     /// Invalidates all keys that may be of the other node. Their slots may have moved since, so

@@ -9,15 +9,15 @@
 //! database in use, its *upstreams*: one for reads and one for writes. Its gateway clients share
 //! them, so many requests leave in one packet.
 //!
-//! WATCH and blocking commands use dedicated upstreams, at most two for each client. A
+//! WATCH, blocking commands and requests that wait for a reservation use upstreams of their own. A
 //! bounded number of further upstreams serves scripts, which are mostly short.
 //!
 //! Links are authenticated and encrypted with the cluster's secret (`peer::transport::gateway`).
 //! Their protocol is in `command::core::link`.
 //!
 //! Invariants:
-//! - A write with an unknown result never gets an error. It is repeated if that is harmless, or
-//!   else its connection closes.
+//! - A write with an unknown result never gets an error. Its connection closes.
+//! - No client sees a part of a write over several slots, unless a node has failed in its middle.
 //! - Every other request that finds no node is held, until `command::cluster::gateway::Hold` ends
 //!   its wait or its client leaves.
 //! - No reply overtakes an earlier one.
@@ -28,6 +28,8 @@
 //! - `pipeline`: the forwarded requests of one client.
 //!   [`larder_cluster_rules::gateway_request_order`] decides their order.
 //! - `pending`: one forwarded request and its parts.
+//! - `isolation`: runs a request over several slots with these slots reserved.
+//! - `claims`: the slots that a client's writes may still change.
 //! - `account`: the memory that the gateway holds for a client.
 //! - `local`: parts that run on this node.
 //! - `remote_blocking`: blocking commands on other nodes.
@@ -35,13 +37,14 @@
 //! - `context`, `call`: access to the worker, and the result of a request.
 //! - `script_sync`: scripts that other nodes lack.
 //! - `feeds`: invalidations of other nodes, for clients that cache keys.
-//! - `transfer`: RENAME, COPY and MOVE between two slots.
 #![warn(unreachable_pub)]
 
 mod account;
 mod call;
+mod claims;
 mod context;
 mod feeds;
+mod isolation;
 pub mod limits;
 mod link;
 mod local;
@@ -51,7 +54,6 @@ mod plan;
 mod pool;
 mod remote_blocking;
 mod script_sync;
-mod transfer;
 mod upstream;
 
 use std::sync::Arc;

@@ -38,7 +38,10 @@ pub const GATEWAY_RETRY: Duration = Duration::from_millis(20);
 pub const GATEWAY_SILENCE: Duration = Duration::from_millis(50);
 /// MOVED redirects that a request follows at once. It pauses before each further one.
 pub(crate) const GATEWAY_REDIRECTS_MAX: u32 = 5;
-/// Upstreams that a worker keeps for the next WATCH, which then needs no handshake.
+/// A blocking command that has had no reply for this long has been blocked at its node.
+pub(crate) const GATEWAY_BLOCKED_MIN: Duration = Duration::from_millis(500);
+/// Upstreams that a worker keeps for the next client that needs one of its own, without a
+/// handshake.
 pub(crate) const GATEWAY_SPARE_UPSTREAMS: usize = 64;
 /// A link for invalidations is opened anew after this long without a sign of life.
 pub(crate) const GATEWAY_FEED_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use crate::account::PartReply;
-use crate::call::ReplyNotifier;
+use crate::call::{CallOutcome, ReplyNotifier};
 use crate::context::GatewayContext;
 use crate::pending::RequestPart;
 use larder_base::limits::REQUEST_MAX_BYTES;
+use larder_base::wait::{RetryReason, Wait};
 use larder_command::cluster::gateway::handle_message;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::gateway_link::{REPLY_TOO_LARGE, Refusal};
@@ -18,13 +19,16 @@ use larder_resp::reply::{Proto, Reply};
 use larder_resp::reply_framing::ReplyFramer;
 use larder_resp::request::{RequestLimits, Scan, Scanner};
 
-/// Runs a part as a link to this node would. Returns `None` if the slot is not served here now.
+/// Runs a part as a link to this node would.
+///
+/// # Errors
+/// The slot is not served here now.
 pub(crate) fn run_locally(
     context: &mut GatewayContext<'_>,
     proto: Proto,
-    part: &mut RequestPart,
+    part: &RequestPart,
     notifier: &ReplyNotifier,
-) -> Option<PartReply> {
+) -> Result<PartReply, CallOutcome> {
     // `execute` would count an attempt that cannot succeed as a rejected command, so the slot is
     // checked first.
     let router = &context.worker.hub.cluster.router;
@@ -36,7 +40,7 @@ pub(crate) fn run_locally(
         if !has_lease || router.is_stopped() {
             context.order().meet_outage();
         }
-        return None;
+        return Err(CallOutcome::Unsent);
     }
 
     let mut session = Session::for_link(Arc::clone(&context.session.client));
@@ -66,19 +70,15 @@ pub(crate) fn run_locally(
 
     while at < part.bytes.len() {
         let Scan::Request { consumed_bytes } = scanner.scan(&part.bytes[at..], &limits) else {
-            return None;
+            return Err(CallOutcome::Unsent);
         };
         let args = scanner.args(&part.bytes[at..]);
-        let outcome = if handle_message(&context.worker.hub, &mut session, &mut reply, args) {
-            CommandOutcome::Done
-        } else {
-            execute(context.worker, &mut session, &mut reply, args)
-        };
+        let outcome = handle_message(context.worker, &mut session, &mut reply, args)
+            .unwrap_or_else(|| execute(context.worker, &mut session, &mut reply, args));
 
         // The link's session ends with this function, so the client's session takes over the writes
         // for which the reply must wait.
         if let Some(writes) = session.replicated_writes.take() {
-            part.awaited = writes.awaited().map(Box::new);
             context
                 .session
                 .replicated_writes
@@ -88,9 +88,18 @@ pub(crate) fn run_locally(
 
         if outcome != CommandOutcome::Done {
             transaction::discard(&context.worker.hub, &mut session);
-            return None;
+            // The retry takes a link to this node, on which it can wait for the slot.
+            let is_busy = outcome == CommandOutcome::Retry(RetryReason::Wait(Wait::Reservation))
+                || context.worker.hub.keyspace.has_reservations();
+            return Err(if is_busy {
+                CallOutcome::Refused(Refusal::SlotBusy)
+            } else {
+                CallOutcome::Unsent
+            });
         }
         at += consumed_bytes;
+        // CLIENT KILL may have named its own client.
+        context.session.closing = context.session.closing.or(session.closing);
 
         let may_have_messages = session.client.has(flag::TRACKING | flag::PUBSUB);
         // The values that the reply shares with the store are copied below, so the client needs
@@ -121,7 +130,10 @@ pub(crate) fn run_locally(
         }
     }
 
-    (!is_refused).then(|| PartReply::new(&notifier.account, last))
+    if is_refused {
+        return Err(CallOutcome::Unsent);
+    }
+    Ok(PartReply::new(&notifier.account, last))
 }
 
 /// Queues the messages behind the reply for the client, because the reply may become a part of

@@ -1,31 +1,35 @@
 //! Requests that wait for other nodes: their parts, the state of each, and the output that follows
 //! them.
 
+use std::cell::Cell;
+use std::mem;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::account::{Account, Charge, PartReply};
 use crate::call::{ReplyNotifier, UpstreamCall};
+use crate::claims::Claim;
 use crate::context::GatewayContext;
+use crate::isolation::IsolatedRequest;
 use crate::link::Caller;
-use crate::plan::{Coverage, MergeRule, PlannedPart};
+use crate::plan::{Coverage, IsolatedSteps, MergeRule, PlannedPart};
 use crate::upstream::Upstream;
-use larder_base::clock::RunTime;
+use larder_base::clock::{BootTime, RunTime};
 use larder_base::limits::REQUEST_MAX_BYTES;
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
-use larder_cluster_rules::gateway_request_order::failure::{KeyUse, RequestClass};
+use larder_cluster_rules::gateway_request_order::failure::RequestClass;
 use larder_command::cluster::gateway::PartTarget;
 
-use larder_command::core::gateway_link::{LinkClient, LinkMessage, PROVISIONAL};
-use larder_command::core::key_positions::for_each_key;
+use larder_command::core::gateway_link::reservation::{Effect, WRITE_AGE_MAX};
+use larder_command::core::gateway_link::{LinkClient, LinkMessage};
 use larder_command::core::registry::{self, Command};
-use larder_command::core::replicated_writes::AwaitedWrites;
-use larder_command::core::spec::key_spec::ACCESS;
 use larder_config::choices::WriteAcks;
+use larder_hub::Hub;
 
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -36,6 +40,8 @@ use larder_resp::request::{RequestLimits, Scan, Scanner};
 const TRACK_REQUEST_BYTES: usize = 80;
 /// Memory of a part beside its request and its reply, also in its upstream.
 const PART_BYTES: usize = 384;
+/// The clocks of two nodes run at rates that differ by less than one part in this many.
+const CLOCK_RATE_DIVISOR: u32 = 16;
 
 /// What a part has at hand. The order decides when it starts.
 pub(crate) enum PartState {
@@ -62,10 +68,8 @@ pub(crate) struct RequestPart {
     /// Number of requests in `bytes`.
     pub requests: u32,
     pub state: PartState,
-    /// If it ran on this node, the writes for which the reply of another node would have waited.
-    pub awaited: Option<Box<AwaitedWrites>>,
-    /// The client caches its keys, so the other node tracks them.
-    pub is_cached: bool,
+    /// The id of its client, if that caches its keys. The other node then tracks them.
+    pub reader: Option<u64>,
     /// Its client, if the other node needs that: for scripts, and for commands that the audit log
     /// may cover.
     pub caller: Option<Rc<Caller>>,
@@ -75,7 +79,7 @@ pub(crate) struct RequestPart {
     pub user: Option<Rc<Caller>>,
     /// Its last attempt has failed.
     pub has_failed: bool,
-    /// A script has held its slot, so it takes an upstream on which it can wait.
+    /// A script or a reservation has held its slot, so it takes an upstream on which it can wait.
     pub meets_script: bool,
     /// Number of redirects that it has followed.
     pub redirects: u32,
@@ -105,8 +109,7 @@ impl RequestPart {
             bytes,
             requests,
             state: PartState::Unsent,
-            awaited: None,
-            is_cached: false,
+            reader: None,
             caller: None,
             client: None,
             user: None,
@@ -126,6 +129,16 @@ impl RequestPart {
     /// Sends the part over an upstream.
     #[inline(always)]
     pub(crate) fn send(&mut self, upstream: &Upstream, notifier: &Rc<ReplyNotifier>) {
+        self.state = PartState::Sent(self.call(upstream, notifier));
+    }
+
+    /// As [`Self::send`], for a caller that follows the result itself.
+    #[inline(always)]
+    pub(crate) fn call(
+        &self,
+        upstream: &Upstream,
+        notifier: &Rc<ReplyNotifier>,
+    ) -> Rc<UpstreamCall> {
         if let Some(caller) = &self.caller {
             upstream.set_caller(caller);
         }
@@ -134,26 +147,23 @@ impl RequestPart {
         }
         upstream.set_client(self.client);
 
-        let feed = if self.is_cached {
-            upstream
-                .hub
-                .tracking
-                .feeds
-                .id_for_read(upstream.key.address)
-        } else {
-            None
+        let Some(message) = self.reader.and_then(|client| track_for(upstream, client)) else {
+            return upstream.send(notifier, &self.bytes, self.requests);
         };
-        let call = match feed {
-            None => upstream.send(notifier, &self.bytes, self.requests),
-            Some(id) => {
-                // The message and the request are one call, so a refusal of either fails the part.
-                let mut bytes = Vec::with_capacity(self.bytes.len() + TRACK_REQUEST_BYTES);
-                LinkMessage::TrackFor(id).encode_into(&mut bytes);
-                bytes.extend_from_slice(&self.bytes);
-                upstream.send(notifier, &bytes.into(), self.requests + 1)
-            }
-        };
-        self.state = PartState::Sent(call);
+        // The message and the request are one call, so a refusal of either fails the part.
+        let mut bytes = Vec::with_capacity(self.bytes.len() + TRACK_REQUEST_BYTES);
+        message.encode_into(&mut bytes);
+        bytes.extend_from_slice(&self.bytes);
+        upstream.send(notifier, &bytes.into(), self.requests + 1)
+    }
+
+    /// Lets a part that is done run again.
+    pub(crate) fn repeat(&mut self) {
+        self.state = PartState::Unsent;
+        self.held_since = None;
+        if let Some(client) = &mut self.client {
+            client.is_repeating = true;
+        }
     }
 
     /// Passes its first command to `read`.
@@ -162,24 +172,6 @@ impl RequestPart {
         mut read: impl FnMut(&'static Command, Args<'_>) -> T,
     ) -> Option<T> {
         find_in_requests(&self.bytes, |command, args| Some(read(command, args)))
-    }
-
-    /// The keys of its command, which `writes` or only reads.
-    pub(crate) fn key_use(&self, writes: bool) -> KeyUse {
-        let mut keys = KeyUse::default();
-        let has_all_keys = self.with_command(|command, args| {
-            let visited = for_each_key(command.spec, args, |at, flags| {
-                if !writes || flags & ACCESS != 0 {
-                    keys.read.insert(args[at].to_vec());
-                }
-                if writes {
-                    keys.written.insert(args[at].to_vec());
-                }
-            });
-            visited.is_ok() && command.spec.has_keys() && command.spec.hidden_keys.is_none()
-        });
-        keys.reads_any = has_all_keys != Some(true);
-        keys
     }
 
     /// See [`PartState::Skipped`].
@@ -194,6 +186,20 @@ impl RequestPart {
             _ => None,
         }
     }
+}
+
+/// The message that lets the node of an upstream track the keys of a client; `None` while the feed
+/// from that node is not open.
+fn track_for(upstream: &Upstream, client: u64) -> Option<LinkMessage<'static>> {
+    let address = upstream.key.address;
+    let view = upstream.hub.cluster.router.view();
+    let own = view.table.member(view.node_id);
+    let feed = if own.is_some_and(|own| own.peer_address == address) {
+        client
+    } else {
+        upstream.hub.tracking.feeds.id_for_read(address)?
+    };
+    Some(LinkMessage::TrackFor { feed, client })
 }
 
 /// Kind of a request, which decides about its upstream.
@@ -234,14 +240,34 @@ impl RequestKind {
     }
 }
 
+/// What shows whether a read of several slots may have seen a part of a write.
+pub(crate) struct SplitRead {
+    began: BootTime,
+    /// The least age of an isolated write that the owners have reported.
+    pub write_age: Duration,
+}
+
+impl SplitRead {
+    pub(crate) fn new(now: BootTime) -> Box<Self> {
+        Box::new(Self {
+            began: now,
+            write_age: WRITE_AGE_MAX,
+        })
+    }
+}
+
 /// Forwarded request of one client.
 pub(crate) struct PendingRequest {
     pub parts: SmallVec<RequestPart, 1>,
     pub merge: MergeRule,
     /// Present for a command on all slots. The parts are those of its present round.
     pub coverage: Option<Box<Coverage>>,
-    /// Present for a copy between two slots. Its part names only the slot of the source.
-    pub destination_slot: Option<Slot>,
+    /// Present if it runs with its slots reserved. Its only part then stands for the whole.
+    pub isolated: Option<Rc<IsolatedRequest>>,
+    /// Present for a read of several slots, unless it is isolated.
+    pub split_read: Option<Box<SplitRead>>,
+    /// Present for a write, from its admission on.
+    pub claim: Option<Claim>,
     /// Whether it may change data.
     pub writes: bool,
     /// Whether the client has asked to wait for a fill.
@@ -280,7 +306,9 @@ impl PendingRequest {
             parts,
             merge,
             coverage: None,
-            destination_slot: None,
+            isolated: None,
+            split_read: None,
+            claim: None,
             writes,
             asks_to_wait: false,
             suppress_reply: false,
@@ -308,21 +336,72 @@ impl PendingRequest {
         self.charge.add_output(account, output, append)
     }
 
+    /// Lets its parts run with their slots reserved.
+    pub(crate) fn isolate(&mut self, steps: IsolatedSteps, effect: Effect) {
+        let mut slots = Vec::from_iter(self.parts.iter().filter_map(RequestPart::slot));
+        if let IsolatedSteps::Transfer(transfer) = &steps {
+            slots.push(transfer.destination_slot);
+        }
+        slots.sort_unstable();
+        slots.dedup();
+
+        let target = PartTarget::Slot(slots[0]);
+        let whole = SmallVec::inline([RequestPart::new(target, Bytes::new(), 1)]);
+        self.split_read = None;
+        self.isolated = Some(Rc::new(IsolatedRequest {
+            slots,
+            effect,
+            parts: mem::replace(&mut self.parts, whole).into_vec(),
+            steps,
+            merge_rule: mem::replace(&mut self.merge, MergeRule::AsIs),
+            proto: self.proto,
+            awaited: Cell::new(target),
+        }));
+    }
+
+    /// The parts that have its requests.
+    #[inline]
+    pub(crate) fn own_parts(&self) -> &[RequestPart] {
+        self.isolated
+            .as_ref()
+            .map_or(&self.parts, |isolated| &isolated.parts)
+    }
+
+    /// The slots that it may change, if it writes. A purge has none: it may take long, and a key
+    /// that it removes late is only a miss.
+    #[inline]
+    pub(crate) fn slots(&self) -> SmallVec<Slot, 4> {
+        match (&self.isolated, &self.coverage, &self.parts[..]) {
+            (None, None, [part]) => part.slot().into_iter().collect(),
+            (Some(isolated), ..) => isolated.slots.iter().copied().collect(),
+            (_, Some(coverage), _) if self.merge == MergeRule::Flushed => {
+                coverage.missing().iter().collect()
+            }
+            (.., parts) => parts.iter().filter_map(RequestPart::slot).collect(),
+        }
+    }
+
+    /// Whether it is a read of several slots that is done, and may have seen only a part of a write
+    /// over several slots.
+    pub(crate) fn may_be_torn(&self, hub: &Hub) -> bool {
+        let is_error = |part: &RequestPart| part.reply().is_some_and(|it| it.starts_with(b"-"));
+        self.split_read.as_ref().is_some_and(|read| {
+            let took = hub.clock.boot_time().since(read.began);
+            read.write_age <= took + took / CLOCK_RATE_DIVISOR && !self.parts.iter().any(is_error)
+        })
+    }
+
     /// What a second run of one of its parts would do.
-    pub(crate) fn class_of(&self, part: &RequestPart, acks: WriteAcks) -> RequestClass {
-        let is_idempotent = |command: &Command, args: Args<'_>| (command.spec.is_idempotent)(args);
+    pub(crate) fn class(&self, acks: WriteAcks) -> RequestClass {
         match self.kind {
             RequestKind::ExecAfterWatch => RequestClass::Watched {
                 writes: self.writes,
             },
             _ if self.coverage.is_some() => RequestClass::AllSlots,
             _ if !self.writes => RequestClass::Read,
-            // With this setting, each key is linearizable. A write that runs twice would break
-            // that, because another client may write between the two runs.
-            _ if acks == WriteAcks::All => RequestClass::Unrepeatable,
-            RequestKind::Blocking => RequestClass::BlockedWrite,
-            _ if part.with_command(is_idempotent) == Some(true) => RequestClass::IdempotentWrite,
-            _ => RequestClass::Unrepeatable,
+            // With `all`, each key is linearizable, so not even an element may vanish unnoticed.
+            RequestKind::Blocking if acks != WriteAcks::All => RequestClass::BlockedWrite,
+            _ => RequestClass::Write,
         }
     }
 
@@ -339,20 +418,14 @@ impl PendingRequest {
         has_removed && matches!(self.merge, MergeRule::RandomKey | MergeRule::Keyspace)
     }
 
-    /// Counts its parts for the client, and those that will be sent `later`.
+    /// Counts its parts for the client.
     #[inline(always)]
-    pub(crate) fn charge_parts<'a>(
-        &mut self,
-        account: &Rc<Account>,
-        later: impl Iterator<Item = &'a PlannedPart>,
-    ) {
-        let lengths = self
-            .parts
+    pub(crate) fn charge_parts(&mut self, account: &Rc<Account>) {
+        let sizes = self
+            .own_parts()
             .iter()
-            .map(|part| part.bytes.len())
-            .chain(later.map(|part| part.bytes.len()));
-        self.charge
-            .add(account, lengths.map(|length| PART_BYTES + length).sum());
+            .map(|part| PART_BYTES + part.bytes.len());
+        self.charge.add(account, sizes.sum());
     }
 
     /// Writes the merged reply and the output that follows it. All parts must be done. Returns the
@@ -363,12 +436,9 @@ impl PendingRequest {
             "a request replies when all its parts are done"
         );
 
-        // The mark of a provisional reply is for the gateway only, and no client could parse it.
         for part in &mut self.parts {
-            if let PartState::Done(reply) = &mut part.state
-                && reply.starts_with(PROVISIONAL)
-            {
-                reply.bytes.drain(..PROVISIONAL.len());
+            if let PartState::Done(reply) = &mut part.state {
+                reply.make_final();
             }
         }
 
@@ -378,7 +448,7 @@ impl PendingRequest {
                 self.parts.first_mut().map(|part| &mut part.state),
             ) {
                 (MergeRule::AsIs, Some(PartState::Done(reply))) => {
-                    out.relay_owned(std::mem::take(&mut reply.bytes))
+                    out.relay_owned(mem::take(&mut reply.bytes))
                 }
                 _ => self.write_merged(rng, out),
             }
@@ -438,12 +508,6 @@ impl PendingRequest {
             .map(RequestPart::from)
             .collect();
         true
-    }
-
-    /// Whether a part has been sent to another node, and has no result yet.
-    pub(crate) fn is_in_flight(&self) -> bool {
-        let mut states = self.parts.iter().map(|part| &part.state);
-        states.any(|state| matches!(state, PartState::Sent(call) if call.is_pending()))
     }
 }
 

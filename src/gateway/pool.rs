@@ -34,13 +34,14 @@ pub struct UpstreamPool {
     /// Upstreams for scripts. A slow script delays only those that were sent after it before it was
     /// known to be slow, or when all [`GATEWAY_SCRIPT_UPSTREAMS`] are in use.
     for_scripts: RefCell<HashMap<UpstreamKey, Vec<Rc<Upstream>>>>,
-    /// Upstreams of a single client: at most one to watch keys and one for blocking commands.
+    /// Upstreams of a single client: for blocking commands, and the lent ones.
     dedicated: RefCell<Vec<Weak<Upstream>>>,
-    /// Those of them that no client uses now, for the next [`Watcher`].
+    /// Those of them that no client uses now, for the next [`LentUpstream`].
     spare: RefCell<Vec<Rc<Upstream>>>,
     /// 0 once another thread has taken the clients over.
     spare_max: Cell<usize>,
     opened: Notify,
+    last_reservation: Cell<u64>,
     /// One permit for each byte of the large values that this worker copies between slots.
     pub(super) transfer_bytes: Semaphore,
 }
@@ -57,8 +58,15 @@ impl UpstreamPool {
             spare: RefCell::default(),
             spare_max: Cell::new(GATEWAY_SPARE_UPSTREAMS),
             opened: Notify::new(),
+            last_reservation: Cell::new(0),
             transfer_bytes: Semaphore::new(GATEWAY_TRANSFER_BYTES),
         }
+    }
+
+    /// A number that no reservation on these upstreams has had.
+    pub(crate) fn next_reservation(&self) -> u64 {
+        self.last_reservation.update(|last| last + 1);
+        self.last_reservation.get()
     }
 
     fn open(&self, key: UpstreamKey, purpose: Purpose) -> Rc<Upstream> {
@@ -131,16 +139,17 @@ impl UpstreamPool {
         upstream
     }
 
-    /// Returns an upstream on which a single client can watch keys: a spare one, or else a new one.
-    pub(crate) fn watcher(self: &Rc<Self>, key: UpstreamKey) -> Watcher {
+    /// Returns an upstream on which a single client can watch keys or wait for a reservation: a
+    /// spare one, or else a new one.
+    pub(crate) fn lend(self: &Rc<Self>, key: UpstreamKey) -> LentUpstream {
         let mut spare = self.spare.borrow_mut();
         spare.retain(|upstream| !upstream.is_closed());
         let upstream = match spare.iter().rposition(|upstream| upstream.key == key) {
             Some(at) => spare.remove(at),
-            None => self.dedicated_upstream(key, Purpose::Watch),
+            None => self.dedicated_upstream(key, Purpose::Lent),
         };
-        upstream.set_purpose(Purpose::Watch);
-        Watcher {
+        upstream.set_purpose(Purpose::Lent);
+        LentUpstream {
             pool: Rc::clone(self),
             upstream,
         }
@@ -191,7 +200,7 @@ impl UpstreamPool {
             || dedicated
                 .iter()
                 .filter_map(Weak::upgrade)
-                .any(|upstream| upstream.purpose() == Purpose::Watch && is_silent(&upstream))
+                .any(|upstream| upstream.purpose() == Purpose::Lent && is_silent(&upstream))
     }
 
     /// Closes upstreams that are unused, or whose node has failed, restarted or left the cluster.
@@ -248,25 +257,25 @@ impl UpstreamPool {
     }
 }
 
-/// An upstream on which one client watches keys. Dropping it ends the watch, and fails its pending
+/// An upstream that one client has for a while. Dropping it ends its watch, and fails its pending
 /// requests.
-pub(crate) struct Watcher {
+pub(crate) struct LentUpstream {
     pool: Rc<UpstreamPool>,
     upstream: Rc<Upstream>,
 }
 
-impl Deref for Watcher {
-    type Target = Upstream;
+impl Deref for LentUpstream {
+    type Target = Rc<Upstream>;
 
-    fn deref(&self) -> &Upstream {
+    fn deref(&self) -> &Rc<Upstream> {
         &self.upstream
     }
 }
 
-impl Drop for Watcher {
+impl Drop for LentUpstream {
     fn drop(&mut self) {
         let mut spare = self.pool.spare.borrow_mut();
-        if self.is_closed() || self.in_flight() > 0 || spare.len() >= self.pool.spare_max.get() {
+        if self.is_closed() || self.has_calls() || spare.len() >= self.pool.spare_max.get() {
             return self.close();
         }
         self.unwatch();

@@ -332,7 +332,7 @@ const fn row(keys: &'static [KeySpec]) -> Spec {
         .arity(-2)
         .keys(keys)
         .group(CommandGroup::Generic)
-        .gateway(GatewayRule::ThisNode)
+        .gateway(GatewayRule::Shared)
         .since("1.0.0")
         .complexity("O(1).")
         .summary("A row.")

@@ -42,6 +42,7 @@ pub mod port;
 pub mod program;
 pub mod reply_schema;
 pub mod sample_data;
+pub mod serializable;
 pub mod server;
 pub mod stalls;
 pub mod systemd;

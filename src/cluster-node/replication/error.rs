@@ -7,7 +7,7 @@ use crate::rpc::message::RpcResponse;
 /// A reason; its text is for the log.
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
-    #[error("a script or another copy uses the slots")]
+    #[error("a script, a transaction or another copy uses the slots")]
     SlotsInUse,
     #[error("clients change the slots faster than they can be sent")]
     ChangesTooFast,

@@ -21,9 +21,11 @@ use larder_base::text::counted;
 use larder_cluster_rules::id::NodeProcess;
 use larder_cluster_rules::owner_ages::OwnerAges;
 use larder_cluster_rules::rebalance;
+use larder_cluster_rules::reservations::Sharing;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_cluster_rules::slot_table::{SlotTable, TableChange};
 use larder_hub::cluster::counters::increment;
+use larder_hub::cluster::reservations::SlotReservation;
 
 /// Longest pause before the change is proposed.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(400);
@@ -36,6 +38,8 @@ const SICK_PAUSE_MAX: Duration = Duration::from_secs(3);
 const STEP_SLOTS: usize = 1024;
 /// Pause before a retry of one step.
 const RETRY: Duration = Duration::from_millis(20);
+/// Pause between two tests whether the slots are still reserved.
+const RESERVATION_POLL: Duration = Duration::from_millis(1);
 /// Time between two attempts, in which clients are served.
 const ATTEMPT: Duration = Duration::from_millis(100);
 
@@ -185,11 +189,30 @@ impl HandOver<'_> {
             PAUSE_MAX
         };
 
+        let _reservation = self.wait_for_reservations().await?;
         let _pause =
             Pause::begin(self.node.ownership(), &self.slots).ok_or(TransferError::SlotsInUse)?;
         let prepared = timeout(longest_pause, self.prepare(longest_pause)).await;
         prepared.map_err(|_| TransferError::ReplicaBehind)??;
         self.commit().await
+    }
+
+    /// Waits for the requests that have reserved some of the slots, because a reservation does not
+    /// move with its slot. Later ones wait until the result is dropped.
+    async fn wait_for_reservations(&self) -> Result<SlotReservation, TransferError> {
+        let reservations = &self.node.hub().cluster.reservations;
+        let reservation = reservations.join(self.slots.iter().collect(), Sharing::Shared, None);
+
+        // The limit also ends a deadlock with a request that copies a key between two databases of
+        // this node, which it reserves one after the other.
+        let granted = async {
+            while !reservation.is_granted(self.node.run_time()) {
+                sleep(RESERVATION_POLL).await;
+            }
+        };
+        let waited = timeout(PAUSE_MAX, granted).await;
+        waited.map_err(|_| TransferError::SlotsInUse)?;
+        Ok(reservation)
     }
 
     /// Waits until all replicas have every change, and the next owner is ready to serve the slots.

@@ -17,6 +17,7 @@ use larder_cluster_rules::sickness::{Finding, Measurement};
 use larder_cluster_rules::slot_table::{ChangeResult, FullVersion, TableChange, TableVersion};
 use larder_cluster_rules::snapshots::SavedSlots;
 use larder_hub::pubsub::forward::Scope;
+use larder_hub::pubsub::subscriber_counts::SubscriberNotice;
 use larder_store::compression::DictionaryName;
 use larder_store::replication::incoming::LostKey;
 use larder_store::replication::journal::KeyNames;
@@ -193,6 +194,8 @@ pub enum RpcRequest {
     OfferDictionary,
     /// The leader asks which slots the receiver could restore from its snapshots.
     GetSavedSlots,
+    /// The response follows when the receiver counts these subscribers of the sender.
+    Subscribers(SubscriberNotice),
 }
 
 impl RpcRequest {

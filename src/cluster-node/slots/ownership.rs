@@ -365,7 +365,11 @@ impl SlotOwnership {
 
     /// Serves the slots that [`Self::acquire`] returns.
     pub(super) fn serve_acquired(&self, state: &mut OwnershipState) {
-        self.hub.cluster.router.serve(&self.acquire(state));
+        let cluster = &self.hub.cluster;
+        let slots = self.acquire(state);
+        let arrived = slots.without(&cluster.router.served());
+        cluster.reservations.note_arrival(&arrived);
+        cluster.router.serve(&slots);
     }
 
     /// Takes over slots whose keys are in place: empty ones, and those of which this node has a

@@ -3,8 +3,6 @@
 //! A failure must reach a client in a form that it knows from Redis: as a delay, or as a closed
 //! connection. Libraries recover from both, and take an `ERR` for a bug.
 
-use std::collections::BTreeSet;
-
 use crate::id::NodeId;
 
 /// The reason why an attempt has no reply.
@@ -29,27 +27,6 @@ impl Failure {
     }
 }
 
-/// The keys of a request whose result is unknown.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct KeyUse {
-    /// Those whose values its reply or its effect depends on.
-    pub read: BTreeSet<Vec<u8>>,
-    /// It may read other keys, too, as DBSIZE, a transaction or SORT with a pattern does.
-    pub reads_any: bool,
-    pub written: BTreeSet<Vec<u8>>,
-}
-
-impl KeyUse {
-    pub(super) fn reads_changes_of(&self, later: &Self) -> bool {
-        self.reads_any && !later.written.is_empty() || !self.read.is_disjoint(&later.written)
-    }
-
-    pub(super) fn add_reads(&mut self, other: Self) {
-        self.read.extend(other.read);
-        self.reads_any |= other.reads_any;
-    }
-}
-
 /// What a second run of a request would do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestClass {
@@ -57,10 +34,9 @@ pub enum RequestClass {
     /// A pop that waits for an element. One that it has just taken is lost either way, and its
     /// client would send it again.
     BlockedWrite,
-    /// An unconditional overwrite, a deletion, a change of a TTL, or GETLEASE.
-    IdempotentWrite,
-    /// Any other write.
-    Unrepeatable,
+    /// Any other write. Even an overwrite or a deletion could undo what another client has written
+    /// between the two runs.
+    Write,
     /// A transaction after WATCH. On another link it would run without its watch.
     Watched {
         writes: bool,
@@ -90,11 +66,11 @@ pub enum Action {
 /// The table. `tests/cluster/model/retries.rs` explores it.
 pub fn action(failure: Failure, class: RequestClass) -> Action {
     use Failure::{Busy, Lost, MayStillRun, Moved, NotServed};
-    use RequestClass::{AllSlots, BlockedWrite, IdempotentWrite, Unrepeatable, Watched};
+    use RequestClass::{AllSlots, BlockedWrite, Watched, Write};
     match (failure, class) {
-        (Lost | MayStillRun, Unrepeatable | Watched { writes: true }) => Action::Close,
+        (Lost | MayStillRun, Write | Watched { writes: true }) => Action::Close,
         // The first attempt could run after the second one, and after the client's next writes.
-        (MayStillRun, IdempotentWrite | BlockedWrite) => Action::Close,
+        (MayStillRun, BlockedWrite) => Action::Close,
         (_, Watched { .. }) => Action::AbortTransaction,
         (Moved(owner), _) => Action::Redirect(owner),
         (Busy, _) => Action::AwaitScript,

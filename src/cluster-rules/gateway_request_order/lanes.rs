@@ -11,7 +11,6 @@ use std::collections::hash_map::Entry;
 
 use ahash::RandomState;
 
-use super::failure::KeyUse;
 use larder_base::slot::Slot;
 
 /// Names a link for as long as it keeps the order of a slot's requests.
@@ -32,8 +31,6 @@ struct Lane {
     /// `None` while the lane is closed.
     link: Option<LinkId>,
     in_flight: u32,
-    /// What the parts have read that were lost with the link.
-    lost: Option<Box<KeyUse>>,
 }
 
 /// The lanes of one connection. A slot without one may take any link.
@@ -56,7 +53,7 @@ impl Lanes {
     pub(super) fn enter(&mut self, slot: Slot, link: LinkId) -> bool {
         let lane = self.0.entry(slot).or_insert_with(|| Lane {
             link: Some(link),
-            ..Lane::default()
+            in_flight: 0,
         });
         if lane.link != Some(link) {
             lane.link = None;
@@ -93,15 +90,6 @@ impl Lanes {
     /// Opens the lanes that have nothing in flight.
     pub(super) fn open_empty(&mut self) {
         self.0.retain(|_, lane| lane.in_flight > 0);
-    }
-
-    /// Records a part whose result is unknown. Returns whether it may have changed a key that an
-    /// earlier such part would read in its second run.
-    pub(super) fn record_lost(&mut self, slot: Slot, keys: KeyUse) -> bool {
-        let earlier = self.0.entry(slot).or_default().lost.get_or_insert_default();
-        let is_conflict = earlier.reads_changes_of(&keys);
-        earlier.add_reads(keys);
-        is_conflict
     }
 }
 

@@ -12,7 +12,8 @@
 //! | the [timer has fired](Order::retry_held) | [keep](Order::len) only this many requests |
 //! | the [client has left](Order::set_client_left), or an [outage has begun](Order::meet_outage) | [close](Order::must_close) the connection |
 //!
-//! A request has one *part* for each of its slots or nodes, and is *pending* until it replies.
+//! A request has one *part* for each of its slots or nodes, and is *pending* until it replies. One
+//! that is *isolated* [reserves](crate::reservations) its slots, and has a single part here.
 
 pub mod failure;
 mod lanes;
@@ -22,7 +23,7 @@ use std::mem;
 
 use smallvec::SmallVec;
 
-use self::failure::{Action, Failure, KeyUse, RequestClass, action};
+use self::failure::{Action, Failure, RequestClass, action};
 use self::lanes::Lanes;
 pub use self::lanes::LinkId;
 use larder_base::slot::Slot;
@@ -40,10 +41,33 @@ pub struct PartId {
 pub enum Scope {
     /// Any, because its parts name its slots, and take links that others can follow on.
     Slots,
+    /// Those of other slots, and those of its own scope. It reads several slots, and may have to
+    /// [read them again](Order::isolate_first).
+    SplitRead,
+    /// Those of other slots. It is isolated, so it takes no link that others could follow on.
+    Isolated,
     /// None. It concerns whole nodes, runs in steps, or needs a link of its own.
     Alone,
     /// As `Alone`, for a command on all slots. It runs to its end even if its client leaves.
     AllSlots,
+}
+
+impl Scope {
+    fn is_alone(self) -> bool {
+        matches!(self, Self::Alone | Self::AllSlots)
+    }
+
+    fn has_span(self) -> bool {
+        matches!(self, Self::SplitRead | Self::Isolated)
+    }
+}
+
+/// The slots of a pending request that later ones may not enter.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Span {
+    scope: Scope,
+    /// Ascending.
+    slots: Vec<Slot>,
 }
 
 /// The kind of a part's reply.
@@ -100,6 +124,8 @@ struct Request {
 pub struct Order {
     requests: VecDeque<Request>,
     lanes: Lanes,
+    /// One for each request whose scope has one, in their order.
+    spans: VecDeque<Span>,
     /// The number of parts in each state.
     counts: [usize; 4],
     /// Where the search for unsent parts goes on. The lanes of those before it are closed.
@@ -136,7 +162,17 @@ impl Order {
     /// Whether an [admitted](Self::admits_next) request of this slot may run in place.
     #[inline]
     pub fn admits_here(&self, slot: Slot) -> bool {
-        !self.lanes.has_in_flight(slot)
+        !self.lanes.has_in_flight(slot) && !self.is_in_span(Scope::Slots, slot)
+    }
+
+    /// Whether a pending request keeps one with this scope out of the slot.
+    #[inline]
+    fn is_in_span(&self, scope: Scope, slot: Slot) -> bool {
+        let keeps_out = |span: &Span| {
+            (span.scope != Scope::SplitRead || scope != Scope::SplitRead)
+                && span.slots.binary_search(&slot).is_ok()
+        };
+        !self.spans.is_empty() && self.spans.iter().any(keeps_out)
     }
 
     /// Whether a request has written since none was pending.
@@ -151,10 +187,19 @@ impl Order {
         self.is_draining
     }
 
-    /// Whether a request with this scope may be submitted now. If not, the pending ones drain.
+    /// Whether a request with this scope and these slots may be submitted now. If not, the pending
+    /// ones drain.
     #[inline]
-    pub fn make_way(&mut self, scope: Scope) -> bool {
-        scope == Scope::Slots || !self.drain()
+    pub fn make_way(&mut self, scope: Scope, slots: impl IntoIterator<Item = Slot>) -> bool {
+        let mut slots = slots.into_iter();
+        let must_wait = match scope {
+            Scope::Slots | Scope::SplitRead => {
+                !self.spans.is_empty() && slots.any(|slot| self.is_in_span(scope, slot))
+            }
+            Scope::Isolated => !self.is_empty() && slots.any(|slot| !self.admits_here(slot)),
+            Scope::Alone | Scope::AllSlots => true,
+        };
+        !(must_wait && self.drain())
     }
 
     /// Adds a request with one part for each of `slots`, after [`Self::make_way`].
@@ -166,7 +211,7 @@ impl Order {
         slots: impl IntoIterator<Item = Option<Slot>>,
     ) {
         assert!(
-            scope == Scope::Slots || self.is_empty(),
+            !scope.is_alone() || self.is_empty(),
             "a request that runs alone starts when all others are done"
         );
 
@@ -174,14 +219,43 @@ impl Order {
         for slot in slots {
             parts.push(Part::new(slot, State::Unsent));
         }
+        if scope == Scope::SplitRead {
+            self.add_span(scope, parts.iter().filter_map(|part| part.slot).collect());
+        }
         self.counts[State::Unsent as usize] += parts.len();
-        self.is_draining |= scope != Scope::Slots;
+        self.is_draining |= scope.is_alone();
         self.has_writes |= writes;
         self.requests.push_back(Request {
             scope,
             writes,
             parts,
         });
+    }
+
+    /// As [`Self::submit`], for an isolated request. Its scope is `Isolated` or `Alone`.
+    pub fn submit_isolated(&mut self, scope: Scope, writes: bool, slots: &[Slot]) {
+        if scope == Scope::Isolated {
+            self.add_span(scope, slots.to_vec());
+        }
+        self.submit(scope, writes, [None]);
+    }
+
+    fn add_span(&mut self, scope: Scope, mut slots: Vec<Slot>) {
+        slots.sort_unstable();
+        self.spans.push_back(Span { scope, slots });
+    }
+
+    /// Lets the first request, a split read that is done, run again in isolation. The pending reads
+    /// of the same slots must then do so, too, or they could reply with older values.
+    pub fn isolate_first(&mut self) {
+        assert!(self.may_reply() && self.requests[0].scope == Scope::SplitRead);
+
+        let part = SmallVec::inline([Part::new(None, State::Unsent)]);
+        let done = mem::replace(&mut self.requests[0].parts, part);
+        self.counts[State::Done as usize] -= done.len();
+        self.counts[State::Unsent as usize] += 1;
+        self.is_draining = true;
+        self.must_search_again = true;
     }
 
     /// Lets the only pending request, which has been done, go on with this part. That is one of its
@@ -285,19 +359,13 @@ impl Order {
     }
 
     /// Applies the [table](action) to an attempt without a reply. `class` is that of the part by
-    /// itself. `keys` matters only if the result is unknown. The failures of one link must come in
-    /// the order of their requests.
+    /// itself. The failures of one link must come in the order of their requests.
     ///
     /// If the part is done by that, the caller makes up its reply.
-    pub fn fail(
-        &mut self,
-        id: PartId,
-        failure: Failure,
-        class: RequestClass,
-        keys: KeyUse,
-    ) -> Action {
-        let is_unrepeatable = failure.is_unknown() && self.forbids_repetition(id, class, keys);
-        let action = if is_unrepeatable {
+    pub fn fail(&mut self, id: PartId, failure: Failure, class: RequestClass) -> Action {
+        // The requests behind it have been dropped, and may have written any key.
+        let has_unknown_successors = self.is_closing && class != RequestClass::AllSlots;
+        let action = if failure.is_unknown() && has_unknown_successors {
             Action::Close
         } else {
             action(failure, class)
@@ -314,22 +382,6 @@ impl Order {
             Action::Close => self.close_at(id.request),
         }
         action
-    }
-
-    /// Whether the other requests or an earlier attempt rule out a second run of a lost part.
-    fn forbids_repetition(&mut self, id: PartId, class: RequestClass, keys: KeyUse) -> bool {
-        let Part {
-            slot, may_have_run, ..
-        } = *self.part(id);
-        // A write is repeated only once, because it may itself be the reason why the other node
-        // closes the link.
-        let was_repeated = may_have_run && class == RequestClass::IdempotentWrite;
-        // The requests behind it have been dropped, and may have written any key.
-        let has_unknown_successors = self.is_closing && class != RequestClass::AllSlots;
-
-        was_repeated
-            || has_unknown_successors
-            || slot.is_some_and(|slot| self.lanes.record_lost(slot, keys))
     }
 
     /// Whether parts wait for [`Self::retry_held`].
@@ -385,6 +437,9 @@ impl Order {
         debug_assert!(self.may_reply(), "replies leave in the order of requests");
         if let Some(request) = self.requests.pop_front() {
             self.counts[State::Done as usize] -= request.parts.len();
+            if request.scope.has_span() {
+                self.spans.pop_front();
+            }
         }
         self.cursor = match self.cursor.request.checked_sub(1) {
             Some(request) => PartId {
@@ -413,6 +468,9 @@ impl Order {
         let at = repeated.unwrap_or(at);
 
         for request in self.requests.drain(at..) {
+            if request.scope.has_span() {
+                self.spans.pop_back();
+            }
             for part in request.parts {
                 self.counts[part.state as usize] -= 1;
                 if let (State::InFlight, Some(slot)) = (part.state, part.slot) {

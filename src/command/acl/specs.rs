@@ -5,7 +5,7 @@ use crate::acl::manage::{deluser, load, save, setuser};
 use crate::admin::introspect::help_row;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, Flags, LOADING, NOSCRIPT, STALE};
-use crate::core::spec::handling::{AuditRule, SentinelRule};
+use crate::core::spec::handling::{AuditRule, GatewayRule, NodeMerge, ReportMerge, SentinelRule};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::dispatch::redact;
 use larder_resp::reply_schema::Schema;
@@ -98,6 +98,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::OneOf(&[Schema::Ok, Schema::Bulk]))
         .finish(),
     admin_row("log", log, -2, "6.0.0")
+        .gateway(GatewayRule::AllNodes(NodeMerge::Report(ReportMerge::Log)))
         .sentinel(SentinelRule::ByPermission)
         .complexity("O(N) where N is the number of entries.")
         .summary("Lists or clears the latest wrong passwords and denied commands.")
@@ -118,6 +119,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Ok)
         .finish(),
     admin_row("save", save, 2, "6.0.0")
+        .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))
         .complexity("O(N) where N is the number of users.")
         .summary("Writes the users to `aclfile`.")
         .reply(Schema::Ok)
@@ -140,6 +142,7 @@ const fn user_row(name: &'static str, handler: Handler) -> SpecBuilder {
     Spec::new(name, handler)
         .flags(NOSCRIPT | LOADING | STALE)
         .sentinel(SentinelRule::ByPermission)
+        .gateway(GatewayRule::Shared)
         .group(CommandGroup::Server)
         .since("6.0.0")
 }
@@ -153,6 +156,7 @@ const fn admin_row(
     Spec::new(name, handler)
         .arity(arity)
         .flags(FLAGS)
+        .gateway(GatewayRule::Shared)
         .group(CommandGroup::Server)
         .since(since)
 }

@@ -13,7 +13,7 @@ use crate::core::session::{Closing, ReplyMode};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::category::CONNECTION;
 use crate::core::spec::flags::{ADMIN, ALLOW_BUSY, Flags, LOADING, NOSCRIPT, STALE};
-use crate::core::spec::handling::SentinelRule;
+use crate::core::spec::handling::{GatewayRule, NodeMerge, ReportMerge, SentinelRule};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use larder_base::clock::UnixTime;
 use larder_base::num::parse_i64;
@@ -84,6 +84,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Verbatim)
         .finish(),
     admin_row("list", list)
+        .gateway(GatewayRule::AllNodes(NodeMerge::Report(ReportMerge::Lines)))
         .arity(-2)
         .tips(&["nondeterministic_output"])
         .sentinel(SentinelRule::ByPermission)
@@ -97,6 +98,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Verbatim)
         .finish(),
     admin_row("kill", kill)
+        .gateway(GatewayRule::AllNodes(NodeMerge::Kills))
         .arity(-3)
         .sentinel(SentinelRule::ByPermission)
         .since("2.4.0")
@@ -141,6 +143,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Ok)
         .finish(),
     admin_row("no-evict", no_evict)
+        .gateway(GatewayRule::Connection)
         .arity(3)
         .sentinel(SentinelRule::ByPermission)
         .since("7.0.0")
@@ -150,6 +153,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Ok)
         .finish(),
     Spec::new("no-touch", no_touch)
+        .gateway(GatewayRule::Connection)
         .arity(3)
         .flags(SELF_FLAGS)
         .group(CommandGroup::Connection)
@@ -160,6 +164,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Ok)
         .finish(),
     admin_row("import-source", import_source)
+        .gateway(GatewayRule::OneNode)
         .arity(3)
         .since("8.1.0")
         .complexity("O(1).")
@@ -168,6 +173,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Ok)
         .finish(),
     admin_row("pause", pause)
+        .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))
         .arity(-3)
         .since("3.0.0")
         .complexity("O(1).")
@@ -182,6 +188,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Ok)
         .finish(),
     admin_row("unpause", unpause)
+        .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))
         .arity(2)
         .since("6.2.0")
         .complexity("O(N) where N is the number of connections.")
@@ -200,6 +207,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Ok)
         .finish(),
     admin_row("unblock", unblock)
+        .gateway(GatewayRule::AllNodes(NodeMerge::Sum))
         .arity(-3)
         .sentinel(SentinelRule::ByPermission)
         .since("5.0.0")
@@ -213,6 +221,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Integer)
         .finish(),
     Spec::new("capa", capa)
+        .gateway(GatewayRule::Connection)
         .arity(-3)
         .flags(SELF_FLAGS | ALLOW_BUSY)
         .group(CommandGroup::Connection)
@@ -235,6 +244,7 @@ pub(super) const fn discovery_row(name: &'static str, handler: Handler) -> SpecB
     Spec::new(name, handler)
         .flags(SELF_FLAGS)
         .sentinel(SentinelRule::Discovery)
+        .gateway(GatewayRule::Connection)
         .group(CommandGroup::Connection)
 }
 
@@ -263,6 +273,12 @@ fn is_in_view(cx: &Cx<'_>, client: &Client) -> bool {
     !cx.session.client.has(flag::SENTINEL_PORT) || client.has(flag::SENTINEL_PORT)
 }
 
+/// As [`is_in_view`], for CLIENT LIST and CLIENT KILL. To a gateway's client, the links between
+/// nodes are parts of the server.
+fn is_listed(cx: &Cx<'_>, client: &Client) -> bool {
+    is_in_view(cx, client) && !(cx.session.serves_gateway() && client.has(flag::LINK))
+}
+
 fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let is = |at: usize, word: &str| {
         args.get(at)
@@ -289,7 +305,7 @@ fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     };
 
     let mut text = String::with_capacity(clients.len() * 320);
-    for client in clients.iter().filter(|client| is_in_view(cx, client)) {
+    for client in clients.iter().filter(|client| is_listed(cx, client)) {
         describe(cx, client, &mut text);
     }
     cx.reply.verbatim("txt", text.as_bytes());
@@ -462,7 +478,7 @@ fn matching_clients(cx: &Cx<'_>, filter: &KillFilter) -> Vec<Arc<Client>> {
         Some(id) => cx.hub.clients.get(id).into_iter().collect(),
         None => cx.hub.clients.list(),
     };
-    clients.retain(|client| is_in_view(cx, client) && filter.matches(client, cx.unix_time()));
+    clients.retain(|client| is_listed(cx, client) && filter.matches(client, cx.unix_time()));
     clients
 }
 
@@ -535,11 +551,6 @@ fn no_touch(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn import_source(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    if cx.session.via_gateway() {
-        return Err(Error::err(
-            "the gateway cannot keep expired keys: use the client port of each node",
-        ));
-    }
     cx.hub
         .set_import_source(&cx.session.client, parse_on_off(&args[2])?);
     // The next commands of this batch must see it, too.

@@ -5,12 +5,12 @@ use tracing::{error, info};
 use crate::acl::sources as users;
 use crate::admin::info::census::Census;
 use crate::admin::introspect::help_row;
-use crate::agreed::{self, PARAMETERS};
+use crate::agreed::{self, PARAMETER_NAMES, PARAMETERS};
 use crate::cache::rule_effects;
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, LOADING, NOSCRIPT, STALE};
-use crate::core::spec::handling::AuditRule;
+use crate::core::spec::handling::{AuditRule, GatewayRule, NodeMerge};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::elements::checked_pattern;
 use crate::dispatch::locks;
@@ -25,18 +25,6 @@ use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
 
-/// The parameters that must stay the same for a key whose slot moves, or that place its replicas.
-/// In a cluster, CONFIG SET changes them at all nodes.
-const AGREED: [&str; 7] = [
-    "cluster-announce-replicas",
-    "cluster-write-acks",
-    "compression",
-    "maxmemory-policy",
-    "min-replicas-max-lag",
-    "min-replicas-to-write",
-    "notify-keyspace-events",
-];
-
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec::container("config", SUBCOMMANDS)
     .group(CommandGroup::Server)
@@ -46,6 +34,7 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::container("config", SUBCOMMANDS)
 
 const SUBCOMMANDS: &[Spec] = &[
     row("get", get)
+        .gateway(GatewayRule::Shared)
         .arity(-3)
         .runs_while_joining()
         .since("2.0.0")
@@ -57,6 +46,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Map(&Schema::Bulk, &Schema::Bulk))
         .finish(),
     row("set", set)
+        .gateway(GatewayRule::AllNodes(NodeMerge::Settings))
         .arity(-4)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .audit(AuditRule::Settings)
@@ -69,6 +59,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Ok)
         .finish(),
     row("resetstat", resetstat)
+        .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))
         .arity(2)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .since("2.0.0")
@@ -77,6 +68,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Ok)
         .finish(),
     row("rewrite", rewrite)
+        .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))
         .arity(2)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .since("2.8.0")
@@ -143,11 +135,20 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(refusal("requirepass", why.to_owned()));
     }
 
+    // A gateway sends the command to all nodes, each of which takes `maxmemory` as its own limit.
+    let mut params = pairs.iter().filter_map(|(name, _)| find(name));
+    if cx.session.serves_gateway()
+        && let Some(own) = params.find(|param| param.is_per_node() && param.name != "maxmemory")
+    {
+        let why = "each node has its own value; set it at the port of the node, not at a gateway";
+        return Err(refusal(own.name, why.to_owned()));
+    }
+
     // The agreed parameters come first: the command may have to retry while the cluster decides,
     // and must not have changed the others by then.
-    if cx.hub.cluster.is_enabled() && pairs.iter().any(|(name, _)| is_agreed(name)) {
+    if cx.hub.cluster.is_enabled() && pairs.iter().any(|(name, _)| agreed::is_parameter(name)) {
         agreed::change(cx, PARAMETERS, |cx| plan_agreed(cx.hub, &pairs))?;
-        pairs.retain(|(name, _)| !is_agreed(name));
+        pairs.retain(|(name, _)| !agreed::is_parameter(name));
     }
 
     // A parameter may affect every shard, so the change locks shards itself.
@@ -195,10 +196,6 @@ fn find(name: &[u8]) -> Option<&'static Param> {
     param::find(&String::from_utf8_lossy(name))
 }
 
-fn is_agreed(name: &[u8]) -> bool {
-    find(name).is_some_and(|param| AGREED.contains(&param.name))
-}
-
 /// Checks all pairs of a CONFIG SET, and returns the new values of the agreed parameters.
 fn plan_agreed(hub: &Hub, pairs: &[(&[u8], &[u8])]) -> Result<agreed::Entries, Error> {
     let new = hub
@@ -208,7 +205,7 @@ fn plan_agreed(hub: &Hub, pairs: &[(&[u8], &[u8])]) -> Result<agreed::Entries, E
 
     let mut entries = Vec::new();
     for param in pairs.iter().filter_map(|(name, _)| find(name)) {
-        if AGREED.contains(&param.name) {
+        if PARAMETER_NAMES.contains(&param.name) {
             entries.push((
                 param.name.to_owned(),
                 Some(param.print(&new).into_bytes().into()),
@@ -216,7 +213,10 @@ fn plan_agreed(hub: &Hub, pairs: &[(&[u8], &[u8])]) -> Result<agreed::Entries, E
         } else if param.name == "maxclients" || param.name.starts_with("tls-") {
             // A valid value of these can still fail, and the other nodes would have their part by
             // then.
-            let why = format!("in a cluster, set it separately from {}", AGREED.join(", "));
+            let why = format!(
+                "in a cluster, set it separately from {}",
+                PARAMETER_NAMES.join(", ")
+            );
             return Err(refusal(param.name, why));
         }
     }

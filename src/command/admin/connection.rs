@@ -139,6 +139,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
 /// The row of a command for all clients.
 const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
     Spec::new(name, handler)
+        .gateway(GatewayRule::Connection)
         .group(CommandGroup::Connection)
         .complexity("O(1).")
 }
@@ -146,6 +147,7 @@ const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
 /// The row of a command that only the clients of a cluster send.
 const fn cluster_row(name: &'static str, handler: Handler) -> SpecBuilder {
     Spec::new(name, handler)
+        .gateway(GatewayRule::Connection)
         .arity(1)
         .group(CommandGroup::Cluster)
         .categories_exactly(crate::core::spec::category::CONNECTION)

@@ -44,7 +44,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .categories_exactly(category::KEYSPACE | category::DANGEROUS)
         .group(CommandGroup::Server)
         .since("4.0.0")
-        .gateway(GatewayRule::ThisNode)
+        .gateway(GatewayRule::Shared)
         .complexity("O(N) where N is the number of watched keys.")
         .summary("Swaps two databases.")
         .args(&[Arg::integer("index1"), Arg::integer("index2")])

@@ -153,7 +153,7 @@ pub(crate) const fn help_row(
         .categories_exactly(categories)
         .group(group)
         .since(since)
-        .gateway(GatewayRule::ThisNode)
+        .gateway(GatewayRule::Shared)
         .complexity("O(1).")
         .summary("Lists the subcommands.")
         .reply(Schema::Array(&Schema::Simple))

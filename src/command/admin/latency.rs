@@ -10,6 +10,7 @@ use crate::core::context::Cx;
 use crate::core::registry::{self, Command};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, FAST, Flags, LOADING, NOSCRIPT, STALE};
+use crate::core::spec::handling::{GatewayRule, NodeMerge, ReportMerge};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use larder_hub::stats::histogram::Distribution;
 use larder_hub::stats::latency::{LatencyEvent, LatencySample};
@@ -37,6 +38,9 @@ const GRAPH_COLUMNS: usize = 80;
 
 const SUBCOMMANDS: &[Spec] = &[
     row("latest", latest)
+        .gateway(GatewayRule::AllNodes(NodeMerge::Report(
+            ReportMerge::LatestSpikes,
+        )))
         .arity(2)
         .complexity("O(N) where N is the number of events.")
         .summary("Returns the latest and the longest sample of every event.")
@@ -48,6 +52,9 @@ const SUBCOMMANDS: &[Spec] = &[
         ])))
         .finish(),
     row("history", history)
+        .gateway(GatewayRule::AllNodes(NodeMerge::Report(
+            ReportMerge::SpikeHistory,
+        )))
         .arity(3)
         .complexity("O(N) where N is the number of samples.")
         .summary(
@@ -61,6 +68,7 @@ const SUBCOMMANDS: &[Spec] = &[
         ])))
         .finish(),
     row("reset", reset)
+        .gateway(GatewayRule::AllNodes(NodeMerge::Sum))
         .arity(-2)
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum"])
         .complexity("O(1).")
@@ -71,12 +79,14 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Integer)
         .finish(),
     row("doctor", doctor)
+        .gateway(GatewayRule::OneNode)
         .arity(2)
         .complexity("O(N) where N is the number of samples.")
         .summary("Returns a report about the events, with advice.")
         .reply(Schema::Verbatim)
         .finish(),
     row("graph", graph)
+        .gateway(GatewayRule::OneNode)
         .arity(3)
         .complexity("O(N) where N is the number of samples.")
         .summary("Draws the samples of an event as a graph.")
@@ -84,6 +94,9 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Verbatim)
         .finish(),
     row("histogram", histogram)
+        .gateway(GatewayRule::AllNodes(NodeMerge::Report(
+            ReportMerge::Histograms,
+        )))
         .arity(-2)
         .since("7.0.0")
         .complexity("O(N) where N is the number of commands.")

@@ -14,6 +14,7 @@ use crate::core::context::Cx;
 use crate::core::options::Options;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::READONLY;
+use crate::core::spec::handling::{GatewayRule, NodeMerge};
 use crate::core::spec::key_spec::{KeySpec, RO};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use larder_hub::clients::Client;
@@ -54,18 +55,22 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::OneOf(&[Schema::Integer, Schema::Null]))
         .finish(),
     row("stats", stats)
+        .gateway(GatewayRule::OneNode)
         .summary("Returns details of the memory usage, in bytes.")
         .reply(Schema::Map(&Schema::Bulk, &Schema::Any))
         .finish(),
     row("doctor", doctor)
+        .gateway(GatewayRule::OneNode)
         .summary("Returns a report about memory problems.")
         .reply(Schema::Verbatim)
         .finish(),
     row("malloc-stats", malloc_stats)
+        .gateway(GatewayRule::OneNode)
         .summary("Returns the statistics of the allocator.")
         .reply(Schema::Verbatim)
         .finish(),
     row("purge", purge)
+        .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .summary("Returns the allocator's free pages to the operating system.")
         .reply(Schema::Ok)

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::core::context::{Cx, WorkerState};
 use crate::core::session::Session;
 use crate::core::spec::flags::{ADMIN, LOADING, NO_MULTI, NOSCRIPT, STALE};
+use crate::core::spec::handling::GatewayRule;
 use crate::core::spec::{CommandGroup, Spec};
 use crate::dispatch::redact::{REDACTED, is_secret};
 use larder_base::clock::UnixTime;
@@ -19,6 +20,7 @@ use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec::new("monitor", monitor)
+    .gateway(GatewayRule::OneNode)
     .arity(1)
     .flags(ADMIN | NOSCRIPT | LOADING | STALE | NO_MULTI)
     .group(CommandGroup::Server)

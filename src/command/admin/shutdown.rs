@@ -5,6 +5,7 @@ use crate::core::context::Cx;
 use crate::core::session::Closing;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, ALLOW_BUSY, LOADING, NO_MULTI, NOSCRIPT, STALE};
+use crate::core::spec::handling::GatewayRule;
 use crate::core::spec::{CommandGroup, Spec};
 use crate::core::wait::Progress;
 use larder_base::wait::Wait;
@@ -16,6 +17,7 @@ use larder_resp::reply_schema::Schema;
 
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec::new("shutdown", shutdown)
+    .gateway(GatewayRule::OneNode)
     .arity(-1)
     .flags(ADMIN | NOSCRIPT | LOADING | STALE | NO_MULTI | ALLOW_BUSY)
     .group(CommandGroup::Server)

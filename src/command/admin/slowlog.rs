@@ -6,6 +6,7 @@ use crate::core::key_positions;
 use crate::core::registry::Command;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, LOADING, SKIP_SLOWLOG, STALE};
+use crate::core::spec::handling::{GatewayRule, NodeMerge, ReportMerge};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::dispatch::redact::{REDACTED, is_secret};
 use crate::reply_parts::write_strings;
@@ -28,6 +29,7 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec::container("slowlog", SUBCOMMANDS)
 
 const SUBCOMMANDS: &[Spec] = &[
     row("get", get)
+        .gateway(GatewayRule::AllNodes(NodeMerge::Report(ReportMerge::Log)))
         .arity(-2)
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
         .follows_database()
@@ -38,6 +40,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Array(&ENTRY))
         .finish(),
     row("len", len)
+        .gateway(GatewayRule::AllNodes(NodeMerge::Sum))
         .arity(2)
         .tips(&[
             "request_policy:all_nodes",
@@ -50,6 +53,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Integer)
         .finish(),
     row("reset", reset)
+        .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))
         .arity(2)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .complexity("O(N) where N is the number of entries.")

@@ -6,6 +6,7 @@
 use crate::admin::client::{discovery_row, parse_on_off};
 use crate::core::client_line::redirect_of;
 use crate::core::context::Cx;
+use crate::core::gateway_link::RemoteReader;
 use crate::core::options::Options;
 use crate::core::session::{CachingMode, CachingState, Session};
 use crate::core::spec::Spec;
@@ -264,10 +265,10 @@ fn start(cx: &mut Cx<'_>, request: &TrackingRequest<'_>) {
 
 /// Tracks the keys of the next command or transaction for another client, which receives a
 /// gateway's invalidations. If that client is gone, the gateway invalidates all keys.
-pub(crate) fn track_next_for(hub: &Hub, session: &mut Session, id: u64) {
+pub(crate) fn track_next_for(hub: &Hub, session: &mut Session, feed: u64, client: u64) {
     if let Some(receiver) = hub
         .clients
-        .get(id)
+        .get(feed)
         .filter(|client| client.has(flag::TRACKING))
     {
         let tracking_id = receiver.tracking_id.load(Ordering::Relaxed);
@@ -277,6 +278,12 @@ pub(crate) fn track_next_for(hub: &Hub, session: &mut Session, id: u64) {
             has_override: true,
             tracking_id,
         };
+        if let Some(link) = session.link_mut() {
+            link.reader = (feed != client).then_some(RemoteReader {
+                feed: receiver,
+                client,
+            });
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, NO_ASYNC_LOADING, NOSCRIPT, WRITE};
+use crate::core::spec::handling::GatewayRule;
 use crate::core::spec::key_spec::{ACCESS, DELETE, INCOMPLETE, KeyFlags, KeySpec, RW};
 use crate::core::spec::{CommandGroup, Spec, category};
 use crate::dispatch::redact;
@@ -14,6 +15,7 @@ use larder_resp::reply_schema::Schema;
 /// Rows of the command table.
 pub(crate) const COMMANDS: &[Spec] = &[
     Spec::new("bgrewriteaof", no_append_only_file)
+        .gateway(GatewayRule::Shared)
         .arity(1)
         .flags(ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
         .group(CommandGroup::Server)

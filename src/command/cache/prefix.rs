@@ -5,6 +5,7 @@ use crate::cache::{prefix_stats, rule_sources};
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, LOADING, NO_MULTI, NOSCRIPT, STALE};
+use crate::core::spec::handling::{GatewayRule, NodeMerge, ReportMerge};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::reply_parts::{write_integer, write_optional, write_text};
 use larder_cache_policy::prefix_rules::definition::{self, RuleOptions, RuleScope};
@@ -27,6 +28,7 @@ const YES_OR_NO: &[Arg] = &[Arg::flag("yes", "YES"), Arg::flag("no", "NO")];
 
 const SUBCOMMANDS: &[Spec] = &[
     row("set", set)
+        .gateway(GatewayRule::Shared)
         .arity(-3)
         .flags(ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE)
         .summary("Creates or replaces the rule for the keys with a prefix.")
@@ -48,6 +50,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Ok)
         .finish(),
     row("del", del)
+        .gateway(GatewayRule::Shared)
         .arity(-3)
         .flags(ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE)
         .summary("Removes a rule that PREFIX SET has created.")
@@ -55,6 +58,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Integer)
         .finish(),
     row("list", list)
+        .gateway(GatewayRule::Shared)
         .arity(2)
         .flags(ADMIN | NOSCRIPT | LOADING | STALE)
         .summary("Returns the rules in effect.")
@@ -64,6 +68,9 @@ const SUBCOMMANDS: &[Spec] = &[
         )))
         .finish(),
     row("stats", prefix_stats::stats)
+        .gateway(GatewayRule::AllNodes(NodeMerge::Report(
+            ReportMerge::Prefixes,
+        )))
         .arity(-2)
         .flags(ADMIN | NOSCRIPT | NO_MULTI | STALE)
         .tips(&[
@@ -78,6 +85,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any)))
         .finish(),
     row("resetstat", prefix_stats::reset)
+        .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))
         .arity(2)
         .flags(ADMIN | NOSCRIPT | LOADING | STALE)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])

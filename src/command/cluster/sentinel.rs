@@ -8,7 +8,7 @@ use crate::cluster::{is_leased, my_id};
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ALLOW_BUSY, LOADING, NOSCRIPT, STALE};
-use crate::core::spec::handling::SentinelRule;
+use crate::core::spec::handling::{GatewayRule, SentinelRule};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::elements::checked_pattern;
 use larder_base::glob;
@@ -103,6 +103,7 @@ const NOT_CONFIGURABLE: Error = Error::Fixed(
 
 const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
     Spec::new(name, handler)
+        .gateway(GatewayRule::Shared)
         .flags(NOSCRIPT | LOADING | STALE | ALLOW_BUSY)
         .sentinel(SentinelRule::Discovery)
         .group(CommandGroup::Cluster)

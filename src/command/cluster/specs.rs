@@ -5,6 +5,7 @@ use super::{databases, keys, state, topology};
 use crate::cluster::manage;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, Flags, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE};
+use crate::core::spec::handling::GatewayRule;
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use larder_resp::reply_schema::Schema;
 
@@ -278,6 +279,7 @@ const SLOTS_ORDER: Arg = Arg::block(
 /// What the rows of most subcommands share.
 const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
     Spec::new(name, handler)
+        .gateway(GatewayRule::Shared)
         .flags(STALE)
         .group(CommandGroup::Cluster)
         .complexity("O(1).")

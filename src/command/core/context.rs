@@ -96,7 +96,7 @@ pub struct WorkerState {
     /// Whether the node held its lease when the batch began.
     pub has_lease: bool,
     /// The node's count of failovers when the batch began.
-    failovers: u32,
+    pub(crate) failovers: u32,
     /// Whether a command of the batch has touched data.
     pub touched_data: bool,
     /// Whether the running EXEC found memory full at its start, and nothing to evict.

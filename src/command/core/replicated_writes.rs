@@ -37,6 +37,8 @@ pub struct ReplicatedWrites {
     waits_since: Option<u32>,
     /// See [`AwaitedWrites::flush`].
     flush: u64,
+    /// See [`AwaitedWrites::announcement`].
+    announcement: u64,
 }
 
 /// Writes for which replies wait.
@@ -48,6 +50,8 @@ pub struct AwaitedWrites {
     pub failovers: u32,
     /// The number of the connection's last FLUSHALL whose reply needs a snapshot; 0 for none.
     pub flush: u64,
+    /// The number of changes of this node's subscriptions that the other nodes must know.
+    pub announcement: u64,
 }
 
 impl AwaitedWrites {
@@ -97,24 +101,26 @@ impl ReplicatedWrites {
         self.waits_since.get_or_insert(self.failovers);
     }
 
+    /// As [`Self::await_lease`], and also until the other nodes know this many `changes` of this
+    /// node's subscriptions.
+    pub(crate) fn await_announcement(&mut self, changes: u64, failovers: u32) {
+        self.announcement = changes;
+        self.await_lease(failovers);
+    }
+
     /// Whether replies must wait for writes that [`Self::take_awaited`] has not returned.
     pub fn has_awaited(&self) -> bool {
         self.waits_since.is_some()
     }
 
-    /// Returns the writes that [`Self::take_awaited`] would return.
-    pub fn awaited(&self) -> Option<AwaitedWrites> {
-        self.waits_since.map(|failovers| AwaitedWrites {
-            writes: self.recent.clone(),
-            failovers,
-            flush: self.flush,
-        })
-    }
-
     /// Returns the writes for which the replies since the last call must wait, if any.
     pub fn take_awaited(&mut self) -> Option<AwaitedWrites> {
-        let awaited = self.awaited()?;
-        self.waits_since = None;
+        let awaited = AwaitedWrites {
+            failovers: self.waits_since.take()?,
+            writes: self.recent.clone(),
+            flush: self.flush,
+            announcement: self.announcement,
+        };
         self.earlier.append(&mut self.recent);
         Some(awaited)
     }

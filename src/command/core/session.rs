@@ -18,6 +18,7 @@ use larder_cluster_rules::gateway_request_order::Order;
 use larder_cluster_rules::slot_table::ClientNetwork;
 use larder_config::Config;
 use larder_hub::clients::{Client, flag};
+use larder_hub::cluster::reservations::SlotReservation;
 use larder_hub::security::user::{User, user_id};
 use larder_rdb::version::RdbVersion;
 use larder_resp::args::{Args, OwnedArgs};
@@ -414,6 +415,16 @@ impl Session {
 
     pub(crate) fn queue_place(&self) -> Option<QueuePlace> {
         self.waiting.as_ref()?.queue_place
+    }
+
+    pub(crate) fn reservation(&self) -> Option<&SlotReservation> {
+        self.waiting.as_ref()?.reservation.as_ref()
+    }
+
+    /// Takes the current request's place in the queues of reserved slots. Others wait behind it, so
+    /// it must be dropped as soon as the request waits for anything else.
+    pub fn take_reservation(&mut self) -> Option<SlotReservation> {
+        self.waiting.as_mut()?.reservation.take()
     }
 
     pub(crate) fn lacks_reply_memory(&self) -> bool {

@@ -68,7 +68,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     row("pfselftest", pfselftest)
         .arity(1)
         .flags(ADMIN)
-        .gateway(GatewayRule::ThisNode)
+        .gateway(GatewayRule::Shared)
         .complexity("O(1).")
         .summary("Tests the implementation of HyperLogLogs.")
         .system()

@@ -13,6 +13,7 @@ use crate::core::spec::handling::{GatewayRule, SlotMerge, TransferRule};
 use crate::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, OW, RM, RO, RW, UPDATE};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::data::growth;
+use crate::dispatch::locks::reserved_slots;
 use larder_base::num::parse_i64;
 use larder_config::Config;
 use larder_hub::pubsub::keyspace_events::EventClass;
@@ -157,6 +158,7 @@ fn del(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn exists(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    reserved_slots::report_recent_write(cx);
     let mut present = 0;
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);
@@ -167,6 +169,7 @@ fn exists(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn touch(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    reserved_slots::report_recent_write(cx);
     let mut present = 0;
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);

@@ -13,6 +13,7 @@ use crate::core::wait::blocked::TimeoutReply;
 use crate::dispatch::path::Path;
 use crate::dispatch::run::{AdmittedRequest, CommandOutcome, run};
 use larder_base::slot::Slot;
+use larder_base::wait::{RetryReason, Wait};
 use larder_hub::Hub;
 use larder_hub::clients::blocked::{WaitKind, WaitState, Waiter};
 use larder_hub::clients::signal;
@@ -68,7 +69,7 @@ pub fn serve_blocked_clients(worker: &mut WorkerLocal) {
     worker.state.now_ms = batch_ms;
 }
 
-/// Runs a blocked client's request again. Returns whether it succeeded.
+/// Runs a blocked client's request again. Returns false if it stays in the queue.
 fn serve_blocked_client(worker: &mut WorkerLocal, waiter: &Waiter) -> bool {
     let mut state = waiter.lock_state();
     let occupant = match &mut *state {
@@ -83,9 +84,15 @@ fn serve_blocked_client(worker: &mut WorkerLocal, waiter: &Waiter) -> bool {
         return true;
     };
     parked.session.run_mode = RunMode::Rerun;
-    let served = rerun(worker, parked) == CommandOutcome::Done;
+    let outcome = rerun(worker, parked);
     parked.session.run_mode = RunMode::Direct;
-    if !served {
+    // No further change may follow, so the client must wait for its turn in the slot by itself.
+    if outcome == CommandOutcome::Retry(RetryReason::Wait(Wait::Reservation)) {
+        drop(state);
+        waiter.request_retry();
+        return true;
+    }
+    if outcome != CommandOutcome::Done {
         return false;
     }
     if let WaitState::Waiting(occupant) = std::mem::replace(&mut *state, WaitState::Finished) {
@@ -116,6 +123,7 @@ pub fn rerun(worker: &mut WorkerLocal, parked: &mut ParkedCommand) -> CommandOut
         if let Some(row) = worker.state.stats.command(command.id) {
             row.reject();
         }
+        session.end_request();
         reply.error(&error);
         return CommandOutcome::Done;
     }
@@ -127,6 +135,7 @@ pub fn rerun(worker: &mut WorkerLocal, parked: &mut ParkedCommand) -> CommandOut
         slot: *slot,
     };
     let outcome = run(worker, session, reply, request);
+    session.take_reservation();
     if !matches!(outcome, CommandOutcome::Retry(_)) {
         session.end_request();
     }

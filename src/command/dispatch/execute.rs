@@ -15,6 +15,7 @@ use crate::core::session::{Closing, ReplyMode, Session};
 use crate::core::spec::flags::DENYOOM;
 use crate::core::spec::handling::MultiRule;
 use crate::data::growth;
+use crate::dispatch::locks::reserved_slots;
 use crate::dispatch::path::Path;
 use crate::dispatch::route::{self, AdmitError};
 use crate::dispatch::run::{AdmittedRequest, run};
@@ -58,13 +59,25 @@ pub fn execute_inline(
         end_suppression(session, reply, mark);
     }
     deliver_queued(session, reply, outcome);
-    if !matches!(outcome, CommandOutcome::Retry(_)) {
-        session.end_request();
+    match outcome {
+        CommandOutcome::Retry(_) => {}
+        CommandOutcome::Offload => prepare_offload(session),
+        _ => session.end_request(),
     }
     if path.meets(|| session.caching.has_override) {
         end_caching_override(session, *args, outcome);
     }
     outcome
+}
+
+/// Forgets the waits of a script that begins anew on its thread, except for its turn in its slot.
+#[cold]
+fn prepare_offload(session: &mut Session) {
+    let place = session.take_reservation();
+    session.end_request();
+    if place.is_some() {
+        session.waiting_mut().reservation = place;
+    }
 }
 
 /// Prepares a request whose reply CLIENT REPLY may drop. Returns the start of that reply.
@@ -214,6 +227,10 @@ fn dispatch(
         },
     );
 
+    if path.meets(|| session.link().is_some()) && outcome == CommandOutcome::Done {
+        reserved_slots::release_after_part(session, slot);
+    }
+
     // As in Redis, blocked clients are served before the next request can take their data. Their
     // commands use the same worker, so the wait of this one is set aside meanwhile.
     if !worker.state.ready_keys.is_empty() {
@@ -346,4 +363,10 @@ pub fn close_session(hub: &Hub, session: &mut Session) {
     pubsub::unsubscribe_all(hub, session);
     hub.tracking.remove_client(&session.client);
     hub.set_import_source(&session.client, false);
+
+    session.take_reservation();
+    if let Some(link) = session.link_mut() {
+        link.reservations.clear();
+        link.active_reservation = None;
+    }
 }

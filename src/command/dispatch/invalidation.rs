@@ -6,14 +6,17 @@
 //! its reply, or that of EXEC.
 
 use crate::core::context::Cx;
+use crate::core::gateway_link::{RemoteReader, SCRIPT_READ};
 use crate::core::key_positions;
 use crate::core::registry::Command;
 use crate::core::session::ReplyMode;
 use crate::core::spec::CommandGroup;
 use larder_base::clock::UnixTime;
 use larder_config::Config;
+use larder_hub::Hub;
 use larder_hub::tracking::DeliveryContext;
 use larder_resp::args::Args;
+use larder_resp::reply::{Proto, Reply};
 
 /// Records the keys that a read-only command has read, for a client that tracks keys in default
 /// mode.
@@ -29,12 +32,36 @@ pub(crate) fn record_reads(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     let Cx {
         hub, session, data, ..
     } = cx;
+    // A gateway knows the keys of a request, but not those that its script has read.
+    let link = session.link().filter(|_| session.in_script);
+    let reader = link.and_then(|link| link.reader.as_ref());
+
     // A command whose keys are unknown has read none.
     let _ = key_positions::for_each_key(command.spec, args, |at, _| {
         let Some(bytes) = args.get(at) else { return };
         hub.tracking
             .record_read(session.caching.tracking_id, &data.key(bytes));
+        if let Some(reader) = reader {
+            report_read(hub, reader, data.db, bytes);
+        }
     });
+}
+
+/// Names a key on the feed of its reader, where that comes before the key's next invalidation.
+#[cold]
+fn report_read(hub: &Hub, reader: &RemoteReader, db: usize, key: &[u8]) {
+    let mut message = Reply::new(Proto::Resp3);
+    message.push(4);
+    message.bulk(SCRIPT_READ);
+    message.integer(reader.client.cast_signed());
+    message.integer(db as i64);
+    message.bulk(key);
+
+    let mut frame = Vec::new();
+    message.take_into(&mut frame);
+    let limits = hub.config.load().client_output_buffer_limit;
+    let limit = reader.feed.output_limit(&limits);
+    reader.feed.push(frame.into(), limit, hub.clock.unix_time());
 }
 
 /// Collects the changes in the locked shards, if any client tracks keys.

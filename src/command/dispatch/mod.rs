@@ -3,6 +3,7 @@
 //! - `execute`: the entry point.
 //! - `path`: the tests that a batch makes once for its requests.
 //! - `checks`: authentication, memory, busy scripts and other checks before execution.
+//! - `eviction`: makes room for a write.
 //! - `restrictions`: checks while a snapshot is loaded or saved, and on a replica of Redis.
 //! - `missing_database`: checks if the configuration asks for more databases than the server has.
 //! - `route`: slot ownership and leases.
@@ -22,6 +23,7 @@ pub(crate) mod audit;
 pub mod block_client;
 pub mod blocking;
 pub(crate) mod checks;
+pub(crate) mod eviction;
 pub mod execute;
 pub(crate) mod invalidation;
 pub(crate) mod locks;

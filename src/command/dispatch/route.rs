@@ -342,11 +342,16 @@ pub(crate) fn is_redirect(error: &Error) -> bool {
 /// Writes the error of a request. A link gets a [`Refusal`] instead, if the error is one. Do not
 /// use it for commands within a transaction or script, which has run in part.
 #[cold]
-pub(crate) fn write_error(hub: &Hub, session: &Session, reply: &mut Reply, error: &Error) {
-    match session.link().and_then(|_| Refusal::of(hub, error)) {
-        Some(refusal) => refusal.write(reply),
-        None => reply.error(error),
+pub(crate) fn write_error(hub: &Hub, session: &mut Session, reply: &mut Reply, error: &Error) {
+    if let Some(link) = session.link_mut()
+        && let Some(refusal) = Refusal::of(hub, error)
+    {
+        if let Some(active) = &mut link.active_reservation {
+            active.has_refusal = true;
+        }
+        return refusal.write(reply);
     }
+    reply.error(error);
 }
 
 /// Data that a command accesses.

@@ -37,7 +37,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(COUNTED)
         .finish(),
     row("numpat", numpat, 2, "2.8.0")
-        .gateway(GatewayRule::AllNodes(NodeMerge::Sum))
+        .gateway(GatewayRule::Shared)
         .complexity("O(1).")
         .summary("Counts the patterns with subscribers.")
         .reply(Schema::Integer)
@@ -111,7 +111,12 @@ fn count(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) {
 }
 
 fn numpat(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    cx.reply
-        .integer(cx.hub.pubsub.len(SubscriptionKind::Pattern) as i64);
+    let pubsub = &cx.hub.pubsub;
+    let patterns = if cx.session.serves_gateway() {
+        pubsub.subscriber_counts.patterns()
+    } else {
+        pubsub.len(SubscriptionKind::Pattern)
+    };
+    cx.reply.integer(patterns as i64);
     Ok(())
 }

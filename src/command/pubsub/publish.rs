@@ -7,6 +7,7 @@ use crate::core::spec::handling::{ChannelArgs, GatewayRule};
 use crate::core::spec::key_spec::{KeySpec, NOT_KEY};
 use crate::core::spec::{CommandGroup, Spec};
 use crate::pubsub::DEPARTED;
+use larder_hub::pubsub::SubscriptionKind;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_schema::Schema;
@@ -57,7 +58,7 @@ fn publish(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         .persistence
         .replica_feed
         .publish("PUBLISH", &args[1], &args[2]);
-    cx.reply.integer(receivers as i64);
+    write_receivers(cx, SubscriptionKind::Channel, &args[1], receivers);
     Ok(())
 }
 
@@ -72,6 +73,15 @@ fn spublish(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         .persistence
         .replica_feed
         .publish("SPUBLISH", &args[1], &args[2]);
-    cx.reply.integer(receivers as i64);
+    write_receivers(cx, SubscriptionKind::Shard, &args[1], receivers);
     Ok(())
+}
+
+/// A gateway counts the receivers of all nodes. A cluster client gets those of this one, as from
+/// Redis Cluster.
+fn write_receivers(cx: &mut Cx<'_>, kind: SubscriptionKind, channel: &[u8], mut receivers: usize) {
+    if cx.session.serves_gateway() {
+        receivers += cx.hub.pubsub.subscriber_counts.receivers(kind, channel);
+    }
+    cx.reply.integer(receivers as i64);
 }

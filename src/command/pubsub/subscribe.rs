@@ -25,7 +25,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     row("subscribe", subscribe, -2, "2.0.0")
         .sentinel(SentinelRule::Discovery)
         .channels(ChannelArgs::All)
-        .gateway(GatewayRule::ThisNode)
+        .gateway(GatewayRule::Connection)
         .complexity("O(N), N the number of channels.")
         .summary("Subscribes to channels.")
         .args(&[Arg::string("channel").multiple()])
@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .finish(),
     row("unsubscribe", unsubscribe, -1, "2.0.0")
         .sentinel(SentinelRule::Discovery)
-        .gateway(GatewayRule::ThisNode)
+        .gateway(GatewayRule::Connection)
         .complexity("O(N), N the number of channels.")
         .summary("Unsubscribes from channels, or from all without arguments.")
         .args(&[Arg::string("channel").optional().multiple()])
@@ -42,7 +42,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     row("psubscribe", psubscribe, -2, "2.0.0")
         .sentinel(SentinelRule::Discovery)
         .channels(ChannelArgs::Patterns)
-        .gateway(GatewayRule::ThisNode)
+        .gateway(GatewayRule::Connection)
         .complexity("O(N), N the number of patterns.")
         .summary("Subscribes to channels that match a pattern.")
         .args(&[Arg::block("pattern", &[Arg::pattern("pattern")]).multiple()])
@@ -50,7 +50,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .finish(),
     row("punsubscribe", punsubscribe, -1, "2.0.0")
         .sentinel(SentinelRule::Discovery)
-        .gateway(GatewayRule::ThisNode)
+        .gateway(GatewayRule::Connection)
         .complexity("O(N), N the number of patterns.")
         .summary("Unsubscribes from patterns, or from all without arguments.")
         .args(&[Arg::pattern("pattern").optional().multiple()])
@@ -194,9 +194,20 @@ fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Resu
         confirm(cx, word, Some(name), kind);
     }
 
+    await_announcement(cx);
     // The node may have departed since the first check.
     pubsub.close_if_departed(&cx.session.client);
     Ok(())
+}
+
+/// Lets the reply of a gateway wait until PUBLISH counts its client on all nodes. Without a lease,
+/// it would wait for that, too.
+fn await_announcement(cx: &mut Cx<'_>) {
+    let pubsub = &cx.hub.pubsub;
+    if cx.session.via_gateway() && cx.worker.has_lease && pubsub.forward.has_peers() {
+        let writes = cx.session.replicated_writes.get_or_insert_default();
+        writes.await_announcement(pubsub.subscriber_counts.changes(), cx.worker.failovers);
+    }
 }
 
 /// Starts or ends a subscription. If that may turn keyspace events on or off, it locks all shards.
@@ -235,7 +246,7 @@ fn unsubscribe_from(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) {
             }
             confirm(cx, word, Some(name), kind);
         }
-        return;
+        return await_announcement(cx);
     }
 
     let mut ended = false;
@@ -252,6 +263,7 @@ fn unsubscribe_from(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) {
     if !ended {
         confirm(cx, word, None, kind);
     }
+    await_announcement(cx);
 }
 
 /// Ends a subscription. Returns false if there was none.

@@ -28,7 +28,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .flags(NOSCRIPT)
         .group(CommandGroup::Scripting)
         .since("3.2.0")
-        .gateway(GatewayRule::ThisNode)
+        .gateway(GatewayRule::Connection)
         .complexity("O(1).")
         .summary("Sets the debug mode of server-side Lua scripts. Only NO is supported.")
         .args(&[Arg::one_of(
@@ -50,7 +50,7 @@ const SUBCOMMANDS: &[Spec] = &[
         ])
         .group(CommandGroup::Scripting)
         .since("2.6.0")
-        .gateway(GatewayRule::ThisNode)
+        .gateway(GatewayRule::Shared)
         .complexity("O(N) where N is the number of scripts to check.")
         .summary("Determines whether server-side Lua scripts exist in the script cache.")
         .args(&[Arg::string("sha1").multiple()])

@@ -15,6 +15,7 @@ use crate::upstream::UpstreamKey;
 use larder_base::slot::Slot;
 use larder_cluster_rules::gateway_request_order::{Ending, LinkId, PartId, Scope};
 use larder_command::cluster::gateway::PartTarget;
+use larder_command::core::gateway_link::RESERVED;
 use larder_command::core::session::ReplyMode;
 use larder_command::transaction;
 use larder_resp::args::Args;
@@ -59,11 +60,46 @@ impl Pipeline {
     ) {
         let writes = command.writes();
         let charge = Charge::new(&self.notifier.account, command.args().total_bytes());
-        self.remote_block = Some(RemoteBlock::begin(context, command));
-        let part = RequestPart::new(PartTarget::Slot(slot), Bytes::new(), 1);
-        let mut request = PendingRequest::single(RequestKind::Blocking, part, writes);
+        // On the upstream for writes, the request for the last IDs precedes those that other
+        // clients of this worker send later.
+        let mut request = match command.last_ids_request(slot) {
+            Some(part) => PendingRequest::single(RequestKind::Write, part.into(), writes),
+            None => {
+                let part = RequestPart::new(PartTarget::Slot(slot), Bytes::new(), 1);
+                PendingRequest::single(RequestKind::Blocking, part, writes)
+            }
+        };
         request.charge = charge;
+
+        self.remote_block = Some(RemoteBlock::begin(context, command));
         self.enqueue(context, reply, Scope::Alone, request);
+    }
+
+    /// Takes the reply to a step of the blocking command. Returns false if it is for the client.
+    pub(super) fn continues_block(&mut self, context: &mut GatewayContext<'_>) -> bool {
+        let request = &mut self.pending[0];
+        let Some((block, reply)) = self.remote_block.as_mut().zip(request.parts[0].reply()) else {
+            return false;
+        };
+
+        if request.kind != RequestKind::Blocking && !reply.starts_with(b"-") {
+            block.resolve_last_ids(reply);
+            request.kind = RequestKind::Blocking;
+            self.repeat_parts(context, |_| true);
+            return true;
+        }
+
+        // As in Redis, a client that leaves gets only an element that was there at once. One that
+        // is reserved returns to its key when the upstream closes.
+        let is_empty = [RESERVED, b"*-1\r\n", b"$-1\r\n", b"_\r\n"].contains(&reply);
+        if is_empty && self.notifier.is_leaving.get() {
+            context.order().close_at(0);
+            self.pending.clear();
+            return true;
+        }
+
+        let dedicated = self.dedicated.as_ref();
+        dedicated.is_some_and(|it| it.take_reserved(context.order(), request, &self.notifier))
     }
 
     pub(super) fn submit_watch(
@@ -161,7 +197,7 @@ impl Pipeline {
         let upstream = match (request.kind, &mut self.watch, &self.exec_upstream) {
             (RequestKind::Watch, Some(watch), _) => &*watch
                 .upstream
-                .get_or_insert_with(|| context.upstreams.watcher(key)),
+                .get_or_insert_with(|| context.upstreams.lend(key)),
             (RequestKind::ExecAfterWatch, _, Some(upstream)) => upstream,
             _ => return self.send_blocking(context, id, key),
         };

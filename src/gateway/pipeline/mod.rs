@@ -12,10 +12,10 @@
 
 mod dedicated;
 mod fills;
+mod isolated;
 mod retries;
 mod send;
 mod wait;
-mod waves;
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -29,25 +29,25 @@ use tokio::time::{Sleep, sleep};
 
 use crate::account::Account;
 use crate::call::ReplyNotifier;
+use crate::claims::Claims;
 use crate::context::GatewayContext;
 use crate::limits::{
     GATEWAY_PENDING_MAX, GATEWAY_PENDING_MIN, GATEWAY_REPLY_ROOM_BYTES, GATEWAY_RETRY,
 };
 use crate::link::Caller;
-use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::pending::{PendingRequest, RequestKind, RequestPart, SplitRead};
 use crate::pipeline::fills::FillPoll;
 use crate::pipeline::send::Permissions;
 use crate::plan::{
-    GatewayPlan, MergeRule, OwnWrites, PlannedPart, RemoteBlockingCommand, Route, plan,
-    record_reads, remember_scripts,
+    GatewayPlan, MergeRule, OwnWrites, RemoteBlockingCommand, Route, plan, record_reads,
+    remember_scripts,
 };
-use crate::pool::Watcher;
+use crate::pool::LentUpstream;
 use crate::remote_blocking::{DedicatedUpstream, RemoteBlock};
-use crate::transfer;
 use crate::upstream::Upstream;
 use larder_base::limits::BACKPRESSURE_MAX_BYTES;
 use larder_base::slot::Slot;
-use larder_cluster_rules::gateway_request_order::{LinkId, PartId, Scope};
+use larder_cluster_rules::gateway_request_order::{PartId, Scope};
 use larder_cluster_rules::routing::RoutingView;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_command::cluster::gateway::PartTarget;
@@ -64,7 +64,7 @@ use larder_resp::reply::Reply;
 /// Dedicated upstream that watches the session's keys.
 struct WatchUpstream {
     /// `None` until WATCH is sent, and after its failure.
-    upstream: Option<Watcher>,
+    upstream: Option<LentUpstream>,
     /// The last WATCH was not the first, so a new upstream would lack keys.
     has_earlier_keys: bool,
     /// The keys are no longer watched reliably, so EXEC must do nothing.
@@ -76,10 +76,8 @@ pub struct Pipeline {
     notifier: Rc<ReplyNotifier>,
     /// One for each request of the session's order.
     pending: VecDeque<PendingRequest>,
-    /// Forwarded writes whose client gets no reply, because its connection must close. They stay
-    /// until they have a result, so that later writes can wait for them. They come from `pending`,
-    /// and share its bound.
-    dropped_writes: Vec<PendingRequest>,
+    /// They outlast `pending` if the connection must close without the replies.
+    claims: Rc<Claims>,
     /// Output after this position belongs behind the last pending request.
     mark: Option<OutputMark>,
     /// Bytes of local replies that wait, and their limit.
@@ -94,11 +92,9 @@ pub struct Pipeline {
     fill_poll: Option<FillPoll>,
     /// The client has sent a request after the last pending one.
     has_later_request: bool,
-    /// The parts of the pending transaction that are not sent yet.
-    later_waves: VecDeque<Vec<PlannedPart>>,
     watch: Option<WatchUpstream>,
     /// Upstream of a transaction after WATCH, until nothing is pending.
-    exec_upstream: Option<Watcher>,
+    exec_upstream: Option<LentUpstream>,
     /// The client as other nodes have learned it last.
     caller: Option<Rc<Caller>>,
     /// Blocking command on another node, and its upstream. No other request is pending then.
@@ -106,9 +102,6 @@ pub struct Pipeline {
     dedicated: Option<Box<DedicatedUpstream>>,
     /// Upstreams of the pending scripts.
     script_upstreams: SmallVec<Rc<Upstream>, 1>,
-    /// A wave has run on this node, which has since lost its lease or its slots. No reply may be
-    /// sent.
-    pub lease_expired: bool,
     local_requests: u64,
 }
 
@@ -118,7 +111,7 @@ impl Pipeline {
         Self {
             notifier: ReplyNotifier::new(waker, Account::new(hub, client)),
             pending: VecDeque::new(),
-            dropped_writes: Vec::new(),
+            claims: Rc::default(),
             mark: None,
             deferred_bytes: 0,
             high_watermark_bytes: 0,
@@ -127,14 +120,12 @@ impl Pipeline {
             timer: None,
             fill_poll: None,
             has_later_request: false,
-            later_waves: VecDeque::new(),
             watch: None,
             exec_upstream: None,
             caller: None,
             remote_block: None,
             dedicated: None,
             script_upstreams: SmallVec::new(),
-            lease_expired: false,
             local_requests: 0,
         }
     }
@@ -144,55 +135,14 @@ impl Pipeline {
         !self.pending.is_empty()
     }
 
-    /// Whether writes may still run although the connection must close without their replies.
-    pub fn has_dropped_writes(&self) -> bool {
-        !self.dropped_writes.is_empty()
+    /// Whether forwarded writes may still run, even if their client gets no reply.
+    pub fn has_claims(&self) -> bool {
+        !self.claims.is_empty()
     }
 
-    /// The slots that the pending and the dropped writes may change, also with steps that have not
-    /// begun.
-    pub fn written_slots(&self) -> SlotSet {
-        let mut slots = SlotSet::default();
-        let pending_writes = self.pending.iter().filter(|request| request.writes);
-        for request in pending_writes.chain(&self.dropped_writes) {
-            for slot in self.targets_of(request).filter_map(PartTarget::slot) {
-                slots.insert(slot);
-            }
-
-            // A purge is left out. It may take long, and a key that it removes late is only a miss.
-            if let Some(coverage) = &request.coverage
-                && request.merge == MergeRule::Flushed
-            {
-                let replies = request.parts.iter().filter_map(RequestPart::reply);
-                slots = slots.union(&coverage.missing_after(replies));
-            }
-        }
-        slots
-    }
-
-    /// The targets of a request's parts, with those of the steps that have not begun.
-    fn targets_of(&self, request: &PendingRequest) -> impl Iterator<Item = PartTarget> {
-        let later = self.later_waves.iter().flatten().map(|part| part.target);
-        let destination = request.destination_slot.map(PartTarget::Slot);
-        let sent = request.parts.iter().map(|part| part.target);
-        sent.chain(later).chain(destination)
-    }
-
-    /// Whether a part would have gone to a node of the view `before` that has failed since.
-    #[cold]
-    fn has_lost_node(
-        &self,
-        request: &PendingRequest,
-        before: &RoutingView,
-        now: &RoutingView,
-    ) -> bool {
-        now.table.deaths_since(&before.table).any(|dead| {
-            // A request without a slot has no part for a dead node now, but would have had one.
-            self.targets_of(request).any(|target| {
-                let member = target.member(before);
-                target.slot().is_none() || member.is_some_and(|member| member.process() == dead)
-            })
-        })
+    /// The slots that these writes may change.
+    pub fn claimed_slots(&self) -> SlotSet {
+        self.claims.slots()
     }
 
     /// Whether the client is blocked on another node.
@@ -200,12 +150,16 @@ impl Pipeline {
         self.remote_block.is_some()
     }
 
+    /// Whether the client's blocking command has waited for so long that it has found no element at
+    /// its arrival.
+    pub fn has_been_blocked(&self, hub: &Hub) -> bool {
+        let block = self.remote_block.as_ref();
+        block.is_some_and(|block| block.has_been_blocked(hub.run_time()))
+    }
+
     /// Whether nothing of the client depends on an upstream, so that a new pipeline could continue.
     pub fn is_detached(&self) -> bool {
-        !self.has_pending()
-            && !self.has_dropped_writes()
-            && !self.is_blocked()
-            && self.watch.is_none()
+        !self.has_pending() && !self.has_claims() && !self.is_blocked() && self.watch.is_none()
     }
 
     /// Whether the next request has arrived, and must wait.
@@ -304,7 +258,7 @@ impl Pipeline {
             slot,
         )
         .unwrap_or_else(GatewayPlan::refused);
-        if !context.order().make_way(plan.scope()) {
+        if !plan.make_way(context.order()) {
             return false;
         }
 
@@ -393,7 +347,11 @@ impl Pipeline {
                 reply.integer(0);
             }
             Route::Split(split) => {
-                let request = PendingRequest::new(kind, split.parts, split.merge_rule, writes);
+                let mut request = PendingRequest::new(kind, split.parts, split.merge_rule, writes);
+                if scope == Scope::SplitRead {
+                    let now = context.worker.hub.clock.boot_time();
+                    request.split_read = Some(SplitRead::new(now));
+                }
                 self.enqueue(context, reply, scope, request);
             }
             Route::Cover(mut coverage, merge_rule) => {
@@ -414,27 +372,7 @@ impl Pipeline {
                 let request = PendingRequest::single(kind, part.into(), writes);
                 self.submit_exec(context, reply, request);
             }
-            Route::SplitExec(split) => {
-                self.submit_split_transaction(context, reply, *split, kind, writes);
-            }
-            Route::Transfer(command) => {
-                let part = RequestPart::new(PartTarget::Slot(command.source_slot), Bytes::new(), 1);
-                wait::record_part(
-                    context.session,
-                    &part,
-                    context.worker.hub.cluster.router.view().table.version,
-                );
-                let mut request = PendingRequest::single(kind, part, true);
-                request.destination_slot = Some(command.destination_slot);
-                self.push(context, reply, scope, request);
-
-                if let Some(id) = context.order().poll_start() {
-                    context.order().start(id, LinkId::NONE);
-                    let call = transfer::start(context.upstreams, &self.notifier, command);
-                    self.pending[id.request].parts[id.part].state = PartState::Sent(call);
-                }
-                self.follow_order(context);
-            }
+            Route::Isolated(plan) => self.submit_isolated(context, reply, scope, kind, *plan),
             Route::Refused(error) => reply.error(&error),
         }
     }
@@ -462,13 +400,14 @@ impl Pipeline {
         mut request: PendingRequest,
     ) {
         // Merging copies the replies, and the room of the client must allow for that.
-        if request.merge != MergeRule::AsIs {
+        if !matches!(request.merge, MergeRule::AsIs) {
             self.notifier.copies_replies.set(true);
         }
         if request.writes {
             self.notifier.has_writes.set(true);
+            request.claim = Some(self.claims.add(request.slots()));
         }
-        request.charge_parts(&self.notifier.account, self.later_waves.iter().flatten());
+        request.charge_parts(&self.notifier.account);
         request.suppress_reply = context.session.reply_mode != ReplyMode::On;
         request.proto = reply.proto();
 
@@ -480,16 +419,18 @@ impl Pipeline {
 
         let order = context.order();
         order.set_client_left(self.notifier.is_leaving.get());
-        order.submit(
-            scope,
-            request.writes,
-            request.parts.iter().map(RequestPart::slot),
-        );
+        match &request.isolated {
+            Some(isolated) => order.submit_isolated(scope, request.writes, &isolated.slots),
+            None => {
+                let slots = request.parts.iter().map(RequestPart::slot);
+                order.submit(scope, request.writes, slots);
+            }
+        }
 
         // A write may have waited behind those of clients that have left. If its own node has
         // failed in that time, it would have met the outage without the wait, too.
         if let Some(before) = context.view_before_wait
-            && self.has_lost_node(&request, before, &context.view())
+            && has_lost_node(&request, before, &context.view())
         {
             context.order().meet_outage();
         }
@@ -531,9 +472,6 @@ impl Pipeline {
         context: &mut GatewayContext<'_>,
         out: &mut Reply,
     ) {
-        if self.has_dropped_writes() {
-            self.dropped_writes.retain(PendingRequest::is_in_flight);
-        }
         if !self.has_pending() {
             return;
         }
@@ -550,6 +488,11 @@ impl Pipeline {
         }
         if let Some(remote_block) = &mut self.remote_block {
             remote_block.check_permission(context);
+            if self.notifier.is_leaving.get() {
+                remote_block.end_for_leaving_client();
+                // The connection must notice when it has waited long enough.
+                self.schedule_retry();
+            }
         }
 
         loop {
@@ -582,7 +525,7 @@ impl Pipeline {
         }
     }
 
-    /// Lets the first requests reply. One stays first until its last round, wave or repetition.
+    /// Lets the first requests reply. One stays first until its last round or repetition.
     /// Returns whether it has begun such a step, whose parts have yet to start.
     fn write_replies(
         &mut self,
@@ -592,34 +535,29 @@ impl Pipeline {
     ) -> bool {
         loop {
             self.take_outcomes(context, 1);
-            let Some(first) = self
-                .pending
-                .front_mut()
-                .filter(|_| context.order().may_reply())
-            else {
-                return false;
-            };
-
-            if let Some(dedicated) = &self.dedicated
-                && dedicated.take_reserved(context.order(), first, &self.notifier)
-            {
+            if !context.order().may_reply() {
                 return false;
             }
-            if first.remove_skipped() {
+
+            if self.remote_block.is_some() && self.continues_block(context) {
+                return context.order().has_waiting();
+            }
+            if self.pending[0].remove_skipped() {
                 self.repeat_parts(context, |_| true);
                 return true;
             }
-            if self.begins_next_round(context) || self.wave_awaits_replicas(context) {
+            if self.begins_next_round(context) {
                 return false;
-            }
-            if self.send_next_wave(context) {
-                continue;
             }
             if self.awaits_fill(cx, context) {
                 return context.order().has_waiting();
             }
 
             self.fill_poll = None;
+            if self.reads_again(context) {
+                return true;
+            }
+
             context.order().pop();
             let done = &mut self.pending[0];
             if let Some(remote_block) = &self.remote_block {
@@ -666,11 +604,7 @@ impl Pipeline {
         for (at, part) in self.pending[0].parts.iter_mut().enumerate() {
             if is_repeated(part) {
                 context.order().reopen(at, part.slot());
-                part.state = PartState::Unsent;
-                part.held_since = None;
-                if let Some(client) = &mut part.client {
-                    client.is_repeating = true;
-                }
+                part.repeat();
             }
         }
     }
@@ -681,18 +615,11 @@ impl Pipeline {
         let kept = context.order().len();
         if kept < self.pending.len() {
             increment(&context.worker.hub.cluster.gateway.errors);
-            self.drop_requests_from(kept);
+            self.pending.truncate(kept);
         }
         if context.order().has_held() {
             self.schedule_retry();
         }
-    }
-
-    #[cold]
-    fn drop_requests_from(&mut self, first: usize) {
-        let dropped = self.pending.drain(first..);
-        self.dropped_writes
-            .extend(dropped.filter(|request| request.writes && request.is_in_flight()));
     }
 
     fn schedule_retry(&mut self) {
@@ -702,6 +629,18 @@ impl Pipeline {
             self.notifier.wake();
         }
     }
+}
+
+/// Whether a part would have gone to a node of the view `before` that has failed since.
+#[cold]
+fn has_lost_node(request: &PendingRequest, before: &RoutingView, now: &RoutingView) -> bool {
+    // A request without a slot has no part for a dead node now, but would have had one.
+    let concerns_nodes = request.own_parts().iter().any(|part| part.slot().is_none());
+    let slots = request.slots();
+    now.table.deaths_since(&before.table).any(|dead| {
+        let mut owners = slots.iter().filter_map(|slot| before.owner(*slot));
+        concerns_nodes || owners.any(|owner| owner.process() == dead)
+    })
 }
 
 /// The bytes of a received request. A long one takes over the buffer that was filled for it.

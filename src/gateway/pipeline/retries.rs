@@ -1,30 +1,27 @@
 //! Tells the order how each attempt has ended, and does what it decides about a failed one.
 
 use std::mem;
-use std::time::Duration;
 
 use super::Pipeline;
 use crate::account::PartReply;
 use crate::call::CallOutcome;
 use crate::context::GatewayContext;
-use crate::limits::GATEWAY_REDIRECTS_MAX;
+use crate::limits::{GATEWAY_BLOCKED_MIN, GATEWAY_REDIRECTS_MAX};
 use crate::pending::{PartState, PendingRequest, RequestKind, RequestPart, find_in_requests};
 use crate::plan::MergeRule;
 use larder_base::rng::Rng;
-use larder_cluster_rules::gateway_request_order::failure::{Action, Failure, KeyUse};
+use larder_cluster_rules::gateway_request_order::failure::{Action, Failure};
 use larder_cluster_rules::gateway_request_order::{Ending, Order, PartId};
 use larder_command::acl;
 use larder_command::acl::check::AclRequest;
 use larder_command::cluster::gateway::Hold;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::gateway_link::Refusal;
+use larder_command::core::gateway_link::reservation::take_write_age;
 use larder_hub::Hub;
 use larder_hub::cluster::counters::increment;
 use larder_resp::error::Error;
 use larder_resp::reply::{Proto, Reply};
-
-/// A blocking command that fails this long after it was sent has been blocked at its node.
-const BLOCKED_MIN: Duration = Duration::from_millis(500);
 
 impl Pipeline {
     /// Takes the outcomes that have arrived for this many of the first pending requests.
@@ -62,7 +59,10 @@ impl Pipeline {
                     finish_part(&mut order, PartId { request: 0, part }, &mut request, reply);
                 }
             }
-            if !order.may_reply() || request.parts.iter().any(RequestPart::is_skipped) {
+            if !order.may_reply()
+                || request.parts.iter().any(RequestPart::is_skipped)
+                || request.may_be_torn(hub)
+            {
                 increment(&hub.cluster.gateway.errors);
                 return false;
             }
@@ -83,6 +83,9 @@ impl Pipeline {
         self.record_failure(id, outcome, context.worker);
 
         let request = &mut self.pending[id.request];
+        if let Some(isolated) = &request.isolated {
+            request.parts[id.part].target = isolated.awaited.get();
+        }
         let part = &request.parts[id.part];
         let failure = match *outcome {
             // Nodes with different tables may name each other. After too many redirects the part is
@@ -97,12 +100,7 @@ impl Pipeline {
             CallOutcome::MayStillRun => Failure::MayStillRun,
             _ => Failure::NotServed,
         };
-        let class = request.class_of(part, context.worker.state.config().cluster_write_acks);
-        let keys = if failure.is_unknown() {
-            part.key_use(request.writes)
-        } else {
-            KeyUse::default()
-        };
+        let class = request.class(context.worker.state.config().cluster_write_acks);
 
         let part = &mut request.parts[id.part];
         let was_sent = matches!(
@@ -116,7 +114,7 @@ impl Pipeline {
         part.has_failed = true;
         part.moved_to = None;
 
-        match context.order().fail(id, failure, class, keys) {
+        match context.order().fail(id, failure, class) {
             Action::Close => {}
             Action::AbortTransaction => {
                 let null: &[u8] = if request.proto == Proto::Resp3 {
@@ -134,11 +132,12 @@ impl Pipeline {
             }
             Action::Redirect(owner) => {
                 // An owner that is no member here yet gets the part when this node has the next
-                // table.
+                // table. So does the owner of one among several slots.
                 part.moved_to = context
                     .view()
                     .table
                     .member(owner)
+                    .filter(|_| request.isolated.is_none())
                     .map(|member| member.peer_address);
                 if part.moved_to.is_none() {
                     context.order().postpone(id);
@@ -177,7 +176,7 @@ impl Pipeline {
                 let now = worker.hub.run_time();
                 let has_waited = part
                     .tried_at
-                    .is_some_and(|tried_at| now >= tried_at + BLOCKED_MIN);
+                    .is_some_and(|tried_at| now >= tried_at + GATEWAY_BLOCKED_MIN);
                 if has_waited && !matches!(outcome, CallOutcome::Unsent) {
                     // The command has been blocked at its node, so this failure is independent of
                     // the last one, and gets a new hold. But the command must end after its
@@ -202,7 +201,7 @@ fn hold(context: &mut GatewayContext<'_>, id: PartId, request: &mut PendingReque
                 .member(&view)
                 .is_some_and(|member| member.is_present())
     };
-    if is_absent(&request.parts[id.part]) {
+    if request.isolated.is_none() && is_absent(&request.parts[id.part]) {
         // The node may have failed with writes that its replicas lack, so WAIT counts no replica
         // for it.
         if request.merge == MergeRule::FewestReplicas {
@@ -232,12 +231,25 @@ pub(super) fn finish_part(
     order: &mut Order,
     id: PartId,
     request: &mut PendingRequest,
-    reply: PartReply,
+    mut reply: PartReply,
 ) {
+    if let Some(age) = take_write_age(&mut reply.bytes)
+        && let Some(read) = &mut request.split_read
+    {
+        read.write_age = read.write_age.min(age);
+    }
+
     // What the first attempt of a blocking command has popped is lost whatever the reply, and its
     // client must get the error of CLIENT UNBLOCK.
     let is_error = reply.starts_with(b"-") && request.kind != RequestKind::Blocking;
     request.parts[id.part].state = PartState::Done(reply);
+    if let Some(coverage) = &request.coverage
+        && let Some(claim) = &request.claim
+    {
+        let replies = request.parts.iter().filter_map(RequestPart::reply);
+        claim.retain(&coverage.missing_after(replies));
+    }
+
     order.finish(
         id,
         if is_error {

@@ -6,21 +6,22 @@ use std::rc::Rc;
 
 use super::Pipeline;
 use super::retries::{denial, finish_part, refuse_part};
-use super::wait::record_part;
+use super::wait::record_write;
 use crate::call::CallOutcome;
 use crate::context::GatewayContext;
 use crate::link::Caller;
 use crate::local::run_locally;
-use crate::pending::{PendingRequest, RequestKind};
+use crate::pending::{PartState, PendingRequest, RequestKind};
 use crate::plan::MergeRule;
 use crate::pool::UpstreamPool;
 use crate::script_sync::sync_needed;
 use crate::upstream::{Upstream, UpstreamKey};
 use larder_cluster_rules::gateway_request_order::{LinkId, PartId};
 use larder_cluster_rules::routing::RoutingView;
-use larder_command::core::gateway_link::{LinkClient, Refusal};
+use larder_command::core::gateway_link::LinkClient;
 use larder_hub::cache::rules::RuleReader;
 use larder_hub::cluster::counters::increment;
+use larder_resp::error::Error;
 
 /// Whether the permissions of a request's user were checked just now.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,7 +55,7 @@ impl Pipeline {
         {
             part.client = client;
             part.user = may_take_fill_lease.then(|| Caller::of(context.session, &mut self.caller));
-            part.is_cached = self.caches_keys;
+            part.reader = self.caches_keys.then_some(context.session.client.id);
 
             // The audit log names the client of a flush or of a command for a whole node. A
             // transaction in a whole database may contain a flush.
@@ -75,20 +76,31 @@ impl Pipeline {
     ) {
         let view = context.view();
         while let Some(id) = context.order().poll_start() {
-            let request = &mut self.pending[id.request];
-            let part = &request.parts[id.part];
-
-            // For RANDOMKEY, the gateway adds a DBSIZE, for which the user needs no permission.
             if permissions == Permissions::Outdated
-                && !(request.merge == MergeRule::RandomKey && part.requests > 1)
-                && let Some(error) = denial(context, part)
+                && let Some(error) = self.find_denial(context, id)
             {
-                refuse_part(context, id, request, &error);
+                refuse_part(context, id, &mut self.pending[id.request], &error);
             } else if let Err(outcome) = self.start_part(context, &view, id) {
                 self.fail_part(context, id, &outcome);
             }
         }
         self.follow_order(context);
+    }
+
+    /// The error for a part whose user has lost a permission since its request was checked.
+    fn find_denial(&self, context: &mut GatewayContext<'_>, id: PartId) -> Option<Error> {
+        let request = &self.pending[id.request];
+        let part = &request.parts[id.part];
+        // The user needs no permission for what the gateway adds: a DBSIZE for RANDOMKEY, and the
+        // steps of a blocking command, which is checked itself.
+        if request.merge == MergeRule::RandomKey && part.requests > 1 || self.is_blocked() {
+            return None;
+        }
+
+        match &request.isolated {
+            Some(isolated) => isolated.parts.iter().find_map(|own| denial(context, own)),
+            None => denial(context, part),
+        }
     }
 
     /// Offers a part to its node.
@@ -122,7 +134,11 @@ impl Pipeline {
         // this node.
         let is_local =
             member.is_some_and(|member| member.id == view.node_id) && part.moved_to.is_none();
-        let has_started = if is_local && request.kind.is_shared() && !part.meets_script {
+        let has_started = if let Some(isolated) = &request.isolated {
+            let isolated = Rc::clone(isolated);
+            self.start_isolated(context, id, isolated);
+            true
+        } else if is_local && request.kind.is_shared() && !part.meets_script {
             self.run_part_here(context, id)?
         } else if let Some(address) = part.moved_to.or(member.map(|member| member.peer_address)) {
             self.send_part(context, view, id, address)?
@@ -140,7 +156,11 @@ impl Pipeline {
 
         let request = &self.pending[id.request];
         if has_started && request.writes {
-            record_part(context.session, &request.parts[id.part], view.table.version);
+            let part = &request.parts[id.part];
+            if let PartState::Sent(call) = &part.state {
+                call.claim.set(request.claim.clone());
+            }
+            record_write(context.session, request, part, view.table.version);
         }
         Ok(())
     }
@@ -157,15 +177,8 @@ impl Pipeline {
 
         let request = &mut self.pending[id.request];
         let part = &mut request.parts[id.part];
-        match run_locally(context, request.proto, part, &self.notifier) {
-            Some(reply) => finish_part(context.order(), id, request, reply),
-            // A script may hold the slot. The retry then takes a link to this node, on which it can
-            // wait for the end of the script.
-            None if context.worker.hub.keyspace.has_reservations() => {
-                return Err(CallOutcome::Refused(Refusal::SlotBusy));
-            }
-            None => return Err(CallOutcome::Unsent),
-        }
+        let reply = run_locally(context, request.proto, part, &self.notifier)?;
+        finish_part(context.order(), id, request, reply);
         Ok(true)
     }
 

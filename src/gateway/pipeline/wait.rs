@@ -5,7 +5,8 @@
 //! slot has changed its owner since.
 
 use crate::context::GatewayContext;
-use crate::pending::RequestPart;
+use crate::isolation::IsolatedRequest;
+use crate::pending::{PendingRequest, RequestPart};
 use larder_base::slot::SLOT_COUNT;
 use larder_cluster_rules::slot_table::TableVersion;
 use larder_command::core::gateway_session::ForwardedWrites;
@@ -14,7 +15,12 @@ use larder_command::core::session::Session;
 /// Records the slots of a write that was sent by this version of the slot table, so that WAIT can
 /// detect their failover.
 #[inline]
-pub(super) fn record_part(session: &mut Session, part: &RequestPart, table_version: TableVersion) {
+pub(super) fn record_write(
+    session: &mut Session,
+    request: &PendingRequest,
+    part: &RequestPart,
+    table_version: TableVersion,
+) {
     let Some(gateway) = session.gateway_mut() else {
         return;
     };
@@ -26,9 +32,13 @@ pub(super) fn record_part(session: &mut Session, part: &RequestPart, table_versi
     {
         gateway.forwarded_writes = None;
     }
-    let slots = part.slot().map_or((0, SLOT_COUNT as u16 - 1), |slot| {
-        (slot.number(), slot.number())
-    });
+    let slots = match (request.isolated.as_deref(), part.slot()) {
+        (Some(IsolatedRequest { slots, .. }), _) => {
+            (slots[0].number(), slots[slots.len() - 1].number())
+        }
+        (None, Some(slot)) => (slot.number(), slot.number()),
+        (None, None) => (0, SLOT_COUNT as u16 - 1),
+    };
     let known = gateway.forwarded_writes.get_or_insert(ForwardedWrites {
         table_version,
         slots,

@@ -1,16 +1,18 @@
 //! Blocking commands that the gateway forwards to another node, rewritten when their slot moves.
 //!
 //! The command keeps its deadline, so each forwarding sends the remaining time. XREAD's `$` means
-//! the last ID at arrival. The gateway reads that ID on the same link first, and replaces `$` with
-//! it when the slot moves, so no entry is missed.
+//! the last ID at arrival. The command's own link may have to be opened, so the gateway first reads
+//! that ID on a shared one.
 
 use std::fmt::Write;
 use std::time::Duration;
 
-use super::merge;
+use super::transaction::in_transaction;
+use super::{PlannedPart, merge};
 use crate::link::encode_request;
 use larder_base::clock::{UnixTime, millis};
 use larder_base::num::parse_u64;
+use larder_base::slot::Slot;
 use larder_command::cluster::gateway::may_have_effects;
 use larder_command::core::registry::Command;
 use larder_command::core::spec::handling::TimeoutArg;
@@ -18,7 +20,7 @@ use larder_command::data::stream::read;
 use larder_command::dispatch::block_client;
 use larder_hub::clients::blocked::WaitKind;
 use larder_resp::args::{Args, OwnedArgs};
-use larder_resp::reply_framing::parse_array_header;
+use larder_resp::reply_framing::{parse_array_header, split_elements};
 
 /// Shortest timeout that is sent, because 0 means no timeout.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
@@ -97,36 +99,39 @@ impl RemoteBlockingCommand {
         encode_request(&words)
     }
 
-    /// Returns the position of each `$`, with the request that reads the stream's last ID.
-    pub(crate) fn last_id_requests(&self) -> Vec<(usize, Vec<u8>)> {
+    /// The position of each `$`, with the name of its stream.
+    fn dollar_signs(&self) -> Vec<(usize, &[u8])> {
         let args = self.args.as_args();
         // XREADGROUP has no `$`.
-        if !self.waits_for(WaitKind::Stream) {
-            return Vec::new();
-        }
-        let Some(layout) = read::layout(args) else {
+        let is_xread = self.waits_for(WaitKind::Stream);
+        let Some(layout) = is_xread.then(|| read::layout(args)).flatten() else {
             return Vec::new();
         };
         let keys = layout.keys_at..layout.keys_at + layout.streams;
         let pairs = keys.map(|at| (at + layout.streams, args.get(at).unwrap_or_default()));
-        let dollars = pairs.filter(|(at, _)| args.get(*at) == Some(b"$"));
-        let last = |key: &[u8]| {
-            encode_request(&[b"XREVRANGE".as_slice(), key, b"+", b"-", b"COUNT", b"1"])
-        };
-        dollars.map(|(at, key)| (at, last(key))).collect()
+        pairs
+            .filter(|(at, _)| args.get(*at) == Some(b"$"))
+            .collect()
     }
 
-    /// Replaces the `$` at `at` with the last ID from the reply, or with `0-0` for an empty stream.
-    /// An error reply leaves `$` unchanged.
-    pub(crate) fn resolve_last_id(&mut self, at: usize, reply: &[u8]) {
-        let Some(id) = last_id(reply) else { return };
-        let words: Vec<&[u8]> = self
-            .args
-            .as_args()
-            .iter()
-            .enumerate()
-            .map(|(place, word)| if place == at { id } else { word })
-            .collect();
+    /// The request for the last ID of each stream with a `$`; `None` if there is none.
+    pub(crate) fn last_ids_request(&self, slot: Slot) -> Option<PlannedPart> {
+        let last_entry = |(_, key)| {
+            OwnedArgs::from_slices(&[b"XREVRANGE".as_slice(), key, b"+", b"-", b"COUNT", b"1"])
+        };
+        let requests = Vec::from_iter(self.dollar_signs().into_iter().map(last_entry));
+        let requests = requests.iter().map(OwnedArgs::as_args);
+        (requests.len() > 0).then(|| in_transaction(slot, requests))
+    }
+
+    /// Replaces each `$` by the reply to [`Self::last_ids_request`]: with the last ID, or with
+    /// `0-0` for an empty stream. After an error it stays.
+    pub(crate) fn resolve_last_ids(&mut self, reply: &[u8]) {
+        let mut words: Vec<&[u8]> = self.args.as_args().iter().collect();
+        let entries = split_elements(reply).unwrap_or_default();
+        for ((at, _), entry) in self.dollar_signs().into_iter().zip(entries) {
+            words[at] = last_id(entry).unwrap_or(b"$");
+        }
         self.args = OwnedArgs::from_slices(&words);
     }
 }
@@ -147,6 +152,7 @@ fn last_id(reply: &[u8]) -> Option<&[u8]> {
 mod tests {
     use super::{RemoteBlockingCommand, unblock_request};
     use larder_base::clock::UnixTime;
+    use larder_base::slot::Slot;
     use larder_command::families;
     use larder_resp::args::OwnedArgs;
 
@@ -201,27 +207,23 @@ mod tests {
 
     #[test]
     fn last_ids_replace_dollar_signs() {
-        let mut command = command_at("XREAD BLOCK 0 STREAMS a b c $ 5 $", 0);
-        let requests = command.last_id_requests();
+        let mut command = command_at("XREAD BLOCK 0 STREAMS a b c d $ 5 $ $", 0);
+        let request = command.last_ids_request(Slot::FIRST).expect("a request");
+        let reads = ["a", "c", "d"].map(|key| sent(&format!("XREVRANGE {key} + - COUNT 1")));
         assert_eq!(
-            requests.iter().map(|(at, _)| *at).collect::<Vec<_>>(),
-            [7, 9]
+            String::from_utf8_lossy(&request.bytes),
+            sent("MULTI") + &reads.concat() + &sent("EXEC")
         );
-        assert_eq!(
-            String::from_utf8_lossy(&requests[1].1),
-            sent("XREVRANGE c + - COUNT 1")
-        );
-        command.resolve_last_id(7, b"-WRONGTYPE it is none\r\n");
-        command.resolve_last_id(9, b"*1\r\n*2\r\n$3\r\n7-1\r\n*2\r\n$1\r\nf\r\n$1\r\nv\r\n");
-        assert_eq!(
-            String::from_utf8_lossy(&command.request(UnixTime::ZERO)),
-            sent("XREAD BLOCK 0 STREAMS a b c $ 5 7-1")
-        );
-        command.resolve_last_id(7, b"*0\r\n");
+
+        let entry = "*1\r\n*2\r\n$3\r\n7-1\r\n*2\r\n$1\r\nf\r\n$1\r\nv\r\n";
+        let reply = format!("*3\r\n-WRONGTYPE it is none\r\n{entry}*0\r\n");
+        command.resolve_last_ids(reply.as_bytes());
         assert_eq!(
             String::from_utf8_lossy(&command.request(UnixTime::ZERO)),
-            sent("XREAD BLOCK 0 STREAMS a b c 0-0 5 7-1")
+            sent("XREAD BLOCK 0 STREAMS a b c d $ 5 7-1 0-0")
         );
-        assert!(command.last_id_requests().is_empty());
+
+        let command = command_at("XREAD BLOCK 0 STREAMS a 5", 0);
+        assert!(command.last_ids_request(Slot::FIRST).is_none());
     }
 }

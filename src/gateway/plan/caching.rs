@@ -61,7 +61,7 @@ impl OwnWrites {
 }
 
 /// Records the keys that a forwarded request reads, if its client tracks keys. A script counts as a
-/// read of all its keys. Returns whether there are any.
+/// read of all its keys, and its node names any others. Returns whether it may read any.
 pub(crate) fn record_reads(hub: &Hub, session: &Session, args: Args<'_>) -> bool {
     if !session.caching.on || !session.caching.applies() {
         return false;
@@ -72,6 +72,7 @@ pub(crate) fn record_reads(hub: &Hub, session: &Session, args: Args<'_>) -> bool
         if !command.spec.has(READONLY) && command.spec.script.is_none() {
             return;
         }
+        has_reads |= command.spec.script.is_some();
         // A request with malformed keys reads none.
         let _ = key_positions::for_each_key(command.spec, args, |at, _| {
             hub.tracking.record_read(

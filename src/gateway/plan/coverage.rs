@@ -138,6 +138,11 @@ impl Coverage {
         self.failure.is_none()
     }
 
+    /// The slots that no earlier round has covered.
+    pub(crate) fn missing(&self) -> &SlotSet {
+        &self.missing
+    }
+
     /// The slots that are still missing after these replies of the present round.
     pub(crate) fn missing_after<'a>(&self, replies: impl Iterator<Item = &'a [u8]>) -> SlotSet {
         let mut missing = self.missing.clone();

@@ -27,21 +27,24 @@ pub(crate) use self::caching::{OwnWrites, record_reads};
 pub(crate) use self::coverage::Coverage;
 pub(crate) use self::merge::{MergeRule, read_bulk, read_integer};
 pub(crate) use self::scripts::remember_scripts;
-use self::transaction::whole_transaction;
-pub(crate) use self::transaction::{SplitTransaction, has_part_run};
-pub(crate) use self::transfer::{KeyTransfer, SourceValue, TIME_REQUEST, read_time_ms};
+pub(crate) use self::transaction::has_part_run;
+use self::transaction::{SplitTransaction, whole_transaction};
+pub(crate) use self::transfer::{KeyTransfer, SourceValue, read_time_ms};
 use crate::link::append_request;
 use crate::pending::RequestKind;
+use larder_base::num::parse_i64;
 use larder_base::slot::{Slot, slot_of};
-use larder_cluster_rules::gateway_request_order::Scope;
+use larder_cluster_rules::gateway_request_order::{Order, Scope};
 use larder_cluster_rules::id::NodeId;
 use larder_cluster_rules::routing::RoutingView;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_command::cluster::gateway::{PartTarget, SplitArgs, may_have_effects};
 use larder_command::core::context::WorkerState;
 use larder_command::core::gateway_link::LinkMessage;
+use larder_command::core::gateway_link::reservation::Effect;
 use larder_command::core::registry::Command;
 use larder_command::core::session::Session;
+use larder_command::core::spec::flags::DENYOOM;
 use larder_command::core::spec::handling::{
     CoverMerge, GatewayRule, MultiRule, NodeMerge, SlotMerge,
 };
@@ -71,7 +74,7 @@ pub(crate) enum Route {
         /// The client wants to wait for a fill.
         asks_to_wait: bool,
     },
-    /// Send several requests and merge the replies.
+    /// Send several reads, or a request to each node, and merge the replies.
     Split(SplitRequest),
     /// Ask the owners of all slots, and merge their results.
     Cover(Box<Coverage>, MergeRule),
@@ -89,12 +92,41 @@ pub(crate) enum Route {
         /// It follows a WATCH on another node.
         is_watched: bool,
     },
-    /// Run a transaction as one transaction for each slot.
-    SplitExec(Box<SplitTransaction>),
-    /// Copy the value of a key to another slot.
-    Transfer(KeyTransfer),
+    /// Reserve the slots of a write or a transaction, and then run its parts.
+    Isolated(Box<IsolatedPlan>),
     /// Reply with this error.
     Refused(Error),
+}
+
+/// A request that runs with its slots reserved.
+pub(crate) struct IsolatedPlan {
+    pub split: SplitRequest,
+    pub steps: IsolatedSteps,
+    pub effect: Effect,
+}
+
+/// The way in which the parts of an isolated request run.
+pub(crate) enum IsolatedSteps {
+    /// In waves with these numbers of parts.
+    Waves(Vec<usize>),
+    /// The value of a key is copied to another slot. The only part is the client's request, which
+    /// serves to check its permissions again.
+    Transfer(KeyTransfer),
+}
+
+impl IsolatedPlan {
+    fn route(split: SplitRequest, steps: IsolatedSteps, effect: Effect) -> Route {
+        Route::Isolated(Box::new(Self {
+            split,
+            steps,
+            effect,
+        }))
+    }
+
+    /// Whether it is that of EXEC.
+    pub(crate) fn is_transaction(&self) -> bool {
+        matches!(self.split.merge_rule, MergeRule::Transaction(_))
+    }
 }
 
 /// The route of a request, and what the gateway must know to keep its order.
@@ -126,16 +158,44 @@ impl GatewayPlan {
                 Scope::Alone
             }
             Route::Exec { is_watched, .. } if *is_watched => Scope::Alone,
-            Route::Watch { .. }
-            | Route::Block { .. }
-            | Route::Transfer(_)
-            | Route::SplitExec(_) => Scope::Alone,
-            Route::Cover(..) => Scope::AllSlots,
-            Route::Forward { .. } | Route::Split(_) | Route::Exec { .. } | Route::Refused(_) => {
-                Scope::Slots
+            Route::Split(_) => Scope::SplitRead,
+            // Clients rely on these for the order of keys in other slots, too.
+            Route::Isolated(plan)
+                if plan.is_transaction() || matches!(plan.steps, IsolatedSteps::Transfer(_)) =>
+            {
+                Scope::Alone
             }
+            Route::Isolated(_) => Scope::Isolated,
+            Route::Watch { .. } | Route::Block { .. } => Scope::Alone,
+            Route::Cover(..) => Scope::AllSlots,
+            Route::Forward { .. } | Route::Exec { .. } | Route::Refused(_) => Scope::Slots,
         }
     }
+
+    /// See [`Order::make_way`].
+    #[inline]
+    pub(crate) fn make_way(&self, order: &mut Order) -> bool {
+        let parts = match &self.route {
+            Route::Forward { slot, .. } => return order.make_way(Scope::Slots, [*slot]),
+            Route::Exec { part, .. } => std::slice::from_ref(part),
+            Route::Split(split) => &split.parts,
+            Route::Isolated(plan) => &plan.split.parts,
+            Route::Cover(..) | Route::Block { .. } | Route::Watch { .. } | Route::Refused(_) => &[],
+        };
+        let slots = parts.iter().filter_map(|part| part.target.slot());
+        order.make_way(self.scope(), slots)
+    }
+}
+
+/// The most that these commands do in their slots.
+fn effect_of<'a>(commands: impl IntoIterator<Item = &'a Command>) -> Effect {
+    let effect = |command: &Command| match command {
+        _ if command.spec.has(DENYOOM) => Effect::Grows,
+        _ if may_have_effects(command) => Effect::Writes,
+        _ => Effect::Reads,
+    };
+    let effects = commands.into_iter().map(effect);
+    effects.max().unwrap_or(Effect::Reads)
 }
 
 /// Plans a command that `admit` sent to other nodes. EXEC leaves the session's queue in
@@ -153,11 +213,14 @@ pub(crate) fn plan(
     }
 
     // PURGE and KEYS visit all keys. They would delay the other clients of a shared upstream, and
-    // could not yield in place.
+    // could not yield in place. Neither could a setting that waits for the leader. A value that is
+    // copied to another slot may be large.
     let is_long = matches!(
         command.spec.gateway,
-        GatewayRule::WholeCluster | GatewayRule::AllSlots(CoverMerge::Concat)
-    );
+        GatewayRule::WholeCluster
+            | GatewayRule::AllSlots(CoverMerge::Concat)
+            | GatewayRule::AllNodes(NodeMerge::Settings)
+    ) || slot.is_none() && matches!(command.spec.gateway, GatewayRule::TwoSlots(_));
     let cover = |slots, merge_rule| Route::Cover(Box::new(Coverage::new(args, slots)), merge_rule);
     let route = match (slot, command.spec.gateway) {
         (None, GatewayRule::AllNodes(merge)) => Route::Split(plan_all_nodes(view, merge, args)?),
@@ -177,12 +240,26 @@ pub(crate) fn plan(
             slot,
             asks_to_wait: false,
         },
-        (None, GatewayRule::EachSlot(merge)) => Route::Split(split(command, merge, args)?),
+        (None, GatewayRule::EachSlot(merge)) => {
+            let split = split(command, merge, args)?;
+            match effect_of([command]) {
+                Effect::Reads => Route::Split(split),
+                effect => {
+                    let steps = IsolatedSteps::Waves(vec![split.parts.len()]);
+                    IsolatedPlan::route(split, steps, effect)
+                }
+            }
+        }
         (None, GatewayRule::TwoSlots(rule)) => {
             let find_database = |number| existing_database(worker.config(), session, number);
             let transfer =
                 KeyTransfer::new(rule, args, session.db, view.table.spread, find_database)?;
-            Route::Transfer(transfer)
+            let words: Vec<&[u8]> = args.iter().collect();
+            let split = SplitRequest {
+                parts: vec![part(PartTarget::Slot(transfer.source_slot), None, &words)],
+                merge_rule: MergeRule::AsIs,
+            };
+            IsolatedPlan::route(split, IsolatedSteps::Transfer(transfer), Effect::Writes)
         }
         (None, _) => return Err(Error::GatewayCrossSlot),
     };
@@ -311,9 +388,14 @@ fn plan_all_nodes(
 
     let merge_rule = match merge {
         NodeMerge::Scan => return scan(args),
-        NodeMerge::AllOk => MergeRule::AllOk,
+        NodeMerge::AllOk | NodeMerge::Settings => MergeRule::AllOk,
         NodeMerge::AnyOk => MergeRule::AnyOk,
-        NodeMerge::Sum => MergeRule::Sum,
+        NodeMerge::Kills if args.len() == 3 => MergeRule::AnyOk,
+        NodeMerge::Sum | NodeMerge::Kills => MergeRule::Sum,
+        NodeMerge::Report(report) => MergeRule::Report {
+            report,
+            count: args.get(2).and_then(parse_i64),
+        },
         NodeMerge::FewestReplicas => MergeRule::FewestReplicas,
         NodeMerge::Union => MergeRule::Union,
         NodeMerge::SumByName => MergeRule::SumByName,
@@ -361,15 +443,21 @@ fn plan_exec(
         return Err(Error::ExecWithoutMulti);
     };
 
+    let mut commands = transaction.queue.iter().map(|(command, _)| *command);
     let route = match slot.or(session.remote_watched_slot()) {
         Some(slot) => Route::Exec {
             part: whole_transaction(slot, transaction),
             is_watched: session.remote_watched_slot().is_some(),
         },
-        None => Route::SplitExec(Box::new(SplitTransaction::new(view, transaction)?)),
+        None => {
+            let SplitTransaction { waves, merge_rule } = SplitTransaction::new(view, transaction)?;
+            let steps = IsolatedSteps::Waves(waves.iter().map(Vec::len).collect());
+            let parts = waves.into_iter().flatten().collect();
+            let effect = effect_of(commands.clone());
+            IsolatedPlan::route(SplitRequest { parts, merge_rule }, steps, effect)
+        }
     };
 
-    let mut commands = transaction.queue.iter().map(|(command, _)| *command);
     let writes = commands.clone().any(may_have_effects);
     let kind = RequestKind::of(
         commands.any(|command| command.spec.script.is_some()),
@@ -415,7 +503,7 @@ mod tests {
                 GatewayRule::EachSlot(SlotMerge::AllOk | SlotMerge::AllSet)
                 | GatewayRule::AllSlots(CoverMerge::Flushed)
                 | GatewayRule::AllDatabases
-                | GatewayRule::AllNodes(NodeMerge::AllOk) => "all_succeeded",
+                | GatewayRule::AllNodes(NodeMerge::AllOk | NodeMerge::Settings) => "all_succeeded",
                 _ => "special",
             };
             assert_eq!(policy, expected, "{}", command.full_name);

@@ -1,8 +1,8 @@
 //! Transactions with keys of several slots in the spread database: the gateway runs one transaction
-//! for each slot, and puts the replies back in order. Each of these parts is atomic, the whole is
-//! not.
+//! for each slot, and puts the replies back in order. Other clients see all parts or none, but a
+//! failure may end the transaction in its middle.
 //!
-//! A job queue writes a job, then pushes its id, and a worker must not see the id first. So the
+//! A job queue writes a job, then pushes its id, and no failure may leave only the id. So the
 //! parts run in [waves](Wave), each after all earlier parts have succeeded. A slot is in one part,
 //! so its commands keep their order.
 //!
@@ -10,7 +10,7 @@
 //! array. Once a part may have run, the reply is therefore an array, and the commands of failed
 //! parts get the code ERR.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 
 use smallvec::SmallVec;
 
@@ -53,9 +53,9 @@ enum Wave {
 }
 
 /// A transaction in parts.
-pub(crate) struct SplitTransaction {
+pub(super) struct SplitTransaction {
     /// The parts of each wave.
-    pub waves: VecDeque<Vec<PlannedPart>>,
+    pub waves: Vec<Vec<PlannedPart>>,
     /// Takes the replies to the parts in the order of the waves. Those of skipped waves may be
     /// missing.
     pub merge_rule: MergeRule,
@@ -180,7 +180,7 @@ impl Parts {
     }
 
     /// Ends the parts and sorts them into waves. Changes the places in `sources` to the new order.
-    fn into_waves(self, sources: &mut [ReplySource]) -> VecDeque<Vec<PlannedPart>> {
+    fn into_waves(self, sources: &mut [ReplySource]) -> Vec<Vec<PlannedPart>> {
         let mut new_places = vec![0; self.list.len()];
         let mut sorted: Vec<(usize, Part)> = self.list.into_iter().enumerate().collect();
         sorted.sort_by_key(|(_, part)| part.wave());
@@ -280,15 +280,25 @@ pub(super) fn write_replies(
 
 /// The one part of a transaction whose keys are all in `slot`.
 pub(super) fn whole_transaction(slot: Slot, transaction: &Transaction) -> PlannedPart {
+    let requests = transaction.queue.iter().map(|queued| queued.1.as_args());
+    in_transaction(slot, requests)
+}
+
+/// One part that runs `requests` between MULTI and EXEC.
+pub(super) fn in_transaction<'a>(
+    slot: Slot,
+    requests: impl ExactSizeIterator<Item = Args<'a>>,
+) -> PlannedPart {
+    let count = requests.len() as u32;
     let mut bytes = MULTI.to_vec();
-    for (_, args) in &transaction.queue {
-        args.as_args().encode_into(&mut bytes);
+    for args in requests {
+        args.encode_into(&mut bytes);
     }
     bytes.extend(EXEC);
 
     PlannedPart {
         target: PartTarget::Slot(slot),
         bytes,
-        requests: transaction.queue.len() as u32 + 2,
+        requests: count + 2,
     }
 }

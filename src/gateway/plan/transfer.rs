@@ -1,18 +1,17 @@
 //! RENAME, RENAMENX, COPY and MOVE between two slots: the requests of the steps, and the reply to
 //! the client.
 //!
-//! The source is watched, read, and written to the destination. Then a transaction removes the
-//! source, unless it has changed. In that case all steps are repeated. So a value is never lost,
-//! and there is always at least one of both keys. A copy is consistent, because its source must be
-//! unchanged after it was read.
+//! With both slots reserved, the source is read, written to the destination, and then removed. So
+//! there is always at least one of both keys, even if a node fails.
 //!
 //! The times in a value are those of the source's clock. The destination converts them by
 //! [`ClockReadings`].
 
 use super::merge::read_bulk;
-use crate::link::append_request;
+use super::{PlannedPart, part};
 use larder_base::num::{parse_i64, parse_u64};
 use larder_base::slot::{Slot, SpreadDatabase};
+use larder_command::cluster::gateway::PartTarget;
 use larder_command::core::gateway_link::{ClockReadings, LinkMessage};
 use larder_command::core::options::Options;
 use larder_command::core::spec::handling::TransferRule;
@@ -20,9 +19,6 @@ use larder_command::data::keyspace::parse_database_number;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
 use larder_resp::reply_framing::split_elements;
-
-/// Asks a node for the time of its clock.
-pub(crate) const TIME_REQUEST: &[u8] = b"*1\r\n$4\r\nTIME\r\n";
 
 /// The value of a source key.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,7 +30,7 @@ pub(crate) struct SourceValue<'a> {
 }
 
 impl<'a> SourceValue<'a> {
-    /// Reads the replies to [`KeyTransfer::read_requests`]. `None` if the key does not exist.
+    /// Reads the replies to [`KeyTransfer::read_source`]. `None` if the key does not exist.
     pub(crate) fn parse(payload: &'a [u8], expires_at: &[u8]) -> Option<Self> {
         let expires_at_ms = parse_i64(expires_at.strip_prefix(b":")?.strip_suffix(b"\r\n")?)?;
         // -1 means no expiration, and -2 that the key has expired since.
@@ -104,30 +100,33 @@ impl KeyTransfer {
         })
     }
 
-    /// Whether the source is removed at the end.
-    pub(crate) fn removes_source(&self) -> bool {
-        self.rule != TransferRule::Copy
+    fn at_source(&self, words: &[&[u8]]) -> PlannedPart {
+        part(PartTarget::Slot(self.source_slot), None, words)
     }
 
-    /// Asks for the size of the source.
-    pub(crate) fn size_request(&self) -> Vec<u8> {
-        encode_requests(&[&[b"MEMORY", b"USAGE", &self.source]])
+    /// Asks for the size of the source, and for the time at the destination.
+    pub(crate) fn survey(&self) -> [PlannedPart; 2] {
+        [
+            self.at_source(&[b"MEMORY", b"USAGE", &self.source]),
+            part(PartTarget::Slot(self.destination_slot), None, &[b"TIME"]),
+        ]
     }
 
-    /// Watches the source, then reads its value and its expiration.
-    pub(crate) fn read_requests(&self) -> [Vec<u8>; 3] {
-        [b"WATCH".as_slice(), b"DUMP", b"PEXPIRETIME"]
-            .map(|name| encode_requests(&[&[name, &self.source]]))
+    /// Reads the value, its expiration, and the time at the source.
+    pub(crate) fn read_source(&self) -> [PlannedPart; 3] {
+        [
+            self.at_source(&[b"DUMP", &self.source]),
+            self.at_source(&[b"PEXPIRETIME", &self.source]),
+            self.at_source(&[b"TIME"]),
+        ]
     }
 
-    /// Two requests that write the destination. `is_repeated` means that an earlier attempt has
-    /// written it.
-    pub(crate) fn write_requests(
+    /// Stores the value under its new name.
+    pub(crate) fn write_destination(
         &self,
         value: &SourceValue<'_>,
         clocks: ClockReadings,
-        is_repeated: bool,
-    ) -> Vec<u8> {
+    ) -> PlannedPart {
         let expires_at = value.expires_at_ms.to_string();
         let mut words: Vec<&[u8]> = vec![
             b"RESTORE".as_slice(),
@@ -136,24 +135,16 @@ impl KeyTransfer {
             value.payload,
             b"ABSTTL",
         ];
-        if self.replaces || is_repeated {
+        if self.replaces {
             words.push(b"REPLACE");
         }
-        let mut bytes = Vec::new();
-        LinkMessage::Clocks(Some(clocks)).encode_into(&mut bytes);
-        append_request(&mut bytes, &words);
-        bytes
+        let target = PartTarget::Slot(self.destination_slot);
+        part(target, Some(LinkMessage::Clocks(clocks)), &words)
     }
 
-    /// A transaction of three requests that fails if the source has changed since it was read. It
-    /// removes the source, except for COPY.
-    pub(crate) fn confirm_requests(&self) -> Vec<u8> {
-        let name: &[u8] = if self.removes_source() {
-            b"DEL"
-        } else {
-            b"EXISTS"
-        };
-        encode_requests(&[&[b"MULTI"], &[name, &self.source], &[b"EXEC"]])
+    /// `None` for COPY.
+    pub(crate) fn remove_source(&self) -> Option<PlannedPart> {
+        (self.rule != TransferRule::Copy).then(|| self.at_source(&[b"DEL", &self.source]))
     }
 
     /// The reply after all steps.
@@ -185,7 +176,7 @@ impl KeyTransfer {
     }
 }
 
-/// Returns the Unix ms in a reply to [`TIME_REQUEST`].
+/// Returns the Unix ms in a reply to TIME.
 pub(crate) fn read_time_ms(reply: &[u8]) -> Option<u64> {
     let [seconds, microseconds] = split_elements(reply)?[..] else {
         return None;
@@ -194,14 +185,6 @@ pub(crate) fn read_time_ms(reply: &[u8]) -> Option<u64> {
     number(seconds)?
         .checked_mul(1000)?
         .checked_add(number(microseconds)? / 1000)
-}
-
-fn encode_requests(requests: &[&[&[u8]]]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    for words in requests {
-        append_request(&mut bytes, words);
-    }
-    bytes
 }
 
 #[cfg(test)]
@@ -228,23 +211,17 @@ mod tests {
             (TransferRule::Copy, "COPY a b DB 0 replace", true),
         ] {
             let transfer = transfer(rule, line).expect("a valid command");
-            for is_repeated in [false, true] {
-                let clocks = ClockReadings {
-                    destination_ms: 1,
-                    source_ms: 1,
-                };
-                let request = transfer.write_requests(&value, clocks, is_repeated);
-                let request = String::from_utf8_lossy(&request);
-                assert!(
-                    request.contains("$1\r\nb\r\n$1\r\n0\r\n$3\r\nabc\r\n$6\r\nABSTTL"),
-                    "{request}"
-                );
-                assert_eq!(
-                    request.contains("REPLACE"),
-                    replaces || is_repeated,
-                    "{line}"
-                );
-            }
+            let clocks = ClockReadings {
+                destination_ms: 1,
+                source_ms: 1,
+            };
+            let request = transfer.write_destination(&value, clocks).bytes;
+            let request = String::from_utf8_lossy(&request);
+            assert!(
+                request.contains("$1\r\nb\r\n$1\r\n0\r\n$3\r\nabc\r\n$6\r\nABSTTL"),
+                "{request}"
+            );
+            assert_eq!(request.contains("REPLACE"), replaces, "{line}");
         }
         for line in [
             "COPY a b DB",

@@ -6,7 +6,8 @@
 //! queues. An element that is popped before that node notices [returns](popped_elements).
 //!
 //! CLIENT UNBLOCK is forwarded, and the other node's answer
-//! is the client's reply. So an element that was just popped is not lost.
+//! is the client's reply. So an element that was just popped is not lost. A shutdown ends the wait
+//! in the same way, and so does a client that leaves right after its command.
 //!
 //! Bound: one such upstream for each gateway client.
 
@@ -18,6 +19,7 @@ use std::sync::atomic::Ordering;
 
 use crate::call::{ReplyNotifier, UpstreamCall};
 use crate::context::GatewayContext;
+use crate::limits::GATEWAY_BLOCKED_MIN;
 use crate::link::{Caller, encode_message};
 use crate::pending::{PartState, PendingRequest};
 use crate::plan::{CLIENT_ID_REQUEST, RemoteBlockingCommand, read_integer, unblock_request};
@@ -148,8 +150,8 @@ pub(crate) struct RemoteBlock {
     command: RemoteBlockingCommand,
     /// When the command times out, not counting the time for which this node stands still.
     deadline: Option<RunTime>,
-    /// Requests for the last ids that `$` stands for in XREAD, by argument index.
-    last_id_requests: Vec<(usize, Rc<UpstreamCall>)>,
+    began: RunTime,
+    has_client_left: bool,
     /// Argument of CLIENT UNBLOCK, if the wait must end.
     unblock_reason: Option<&'static str>,
     /// CLIENT UNBLOCK that was forwarded.
@@ -176,7 +178,8 @@ impl RemoteBlock {
             waiter: RemoteWaiter::register(&worker.hub, client),
             command,
             deadline,
-            last_id_requests: Vec::new(),
+            began: worker.hub.run_time(),
+            has_client_left: false,
             unblock_reason: None,
             unblock_request: None,
             unblock_was_early: false,
@@ -189,6 +192,24 @@ impl RemoteBlock {
         self.deadline
     }
 
+    /// Whether the command has had no reply for so long that it has blocked, or its node hangs.
+    pub(crate) fn has_been_blocked(&self, now: RunTime) -> bool {
+        now >= self.began + GATEWAY_BLOCKED_MIN
+    }
+
+    /// See [`RemoteBlockingCommand::resolve_last_ids`].
+    pub(crate) fn resolve_last_ids(&mut self, reply: &[u8]) {
+        self.command.resolve_last_ids(reply);
+    }
+
+    /// Ends the wait as CLIENT UNBLOCK does, because the client has closed its side or the server
+    /// shuts down.
+    pub(crate) fn end_for_leaving_client(&mut self) {
+        if !std::mem::replace(&mut self.has_client_left, true) {
+            self.unblock_reason.get_or_insert("TIMEOUT");
+        }
+    }
+
     /// Sends the command with its remaining timeout.
     pub(crate) fn send(
         &mut self,
@@ -196,23 +217,11 @@ impl RemoteBlock {
         notifier: &Rc<ReplyNotifier>,
         now: UnixTime,
     ) -> Rc<UpstreamCall> {
-        // `$` must keep the meaning that it had at the first attempt, or a retry would skip the
-        // entries that were added since.
-        for (at, call) in std::mem::take(&mut self.last_id_requests) {
-            if let Some(reply) = call.take_reply() {
-                self.command.resolve_last_id(at, &reply);
-            }
-        }
-
         // A forwarded CLIENT UNBLOCK was meant for the last attempt. Its reason stays, so it is
         // sent again for this one.
         self.unblock_request = None;
         self.unblock_was_early = false;
 
-        for (at, request) in self.command.last_id_requests() {
-            self.last_id_requests
-                .push((at, dedicated.upstream.send(notifier, &request.into(), 1)));
-        }
         dedicated
             .upstream
             .send(notifier, &self.command.request(now).into(), 1)

@@ -5,9 +5,7 @@
 //! that the elements are [`RESERVED`], and the gateway asks for them. If the link ends before that,
 //! no client can have them, and they return.
 
-use std::future::poll_fn;
 use std::rc::Rc;
-use std::task::Poll;
 
 use bytes::Bytes;
 use tokio::task::spawn_local;
@@ -20,10 +18,10 @@ use crate::limits::GATEWAY_TICK;
 use crate::link::encode_request;
 use crate::plan::read_bulk;
 use crate::pool::UpstreamPool;
-use crate::transfer::upstream_key;
-use crate::upstream::Purpose;
+use crate::upstream::{Purpose, UpstreamKey};
 use larder_base::clock::UnixTime;
 use larder_base::slot::Slot;
+use larder_command::cluster::gateway::PartTarget;
 use larder_command::core::gateway_link::{RESERVED, ReservedElements};
 use larder_command::core::registry::Command;
 use larder_command::core::session::Session;
@@ -31,7 +29,7 @@ use larder_command::core::spec::handling::PopRule;
 use larder_hub::Hub;
 use larder_hub::clients::Client;
 use larder_resp::args::Args;
-use larder_resp::reply::Reply;
+use larder_resp::reply::{Proto, Reply};
 use larder_resp::reply_framing::split_elements;
 
 /// Undoes BLMOVE, unless another client has taken the element from the destination since.
@@ -64,7 +62,7 @@ pub fn reserve(
     };
 
     let undo = encode_request(&words);
-    link.reservation = Some(Box::new(ReservedElements {
+    link.popped = Some(Box::new(ReservedElements {
         reply,
         undo,
         slot,
@@ -147,14 +145,16 @@ pub fn give_back(pool: &Rc<UpstreamPool>, reservation: ReservedElements) {
 }
 
 async fn send_undo(pool: &UpstreamPool, reservation: ReservedElements) -> bool {
-    let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
-    let notifier = ReplyNotifier::new(
-        waker,
-        Account::new(&pool.hub, &Client::detached(UnixTime::ZERO)),
-    );
+    let hub = &pool.hub;
+    let account = Account::new(hub, &Client::detached(UnixTime::ZERO));
+    let notifier = ReplyNotifier::for_task(account).await;
+    let target = PartTarget::Slot(reservation.slot);
     let request = Bytes::from(reservation.undo);
     while !reservation.fence.is_closed() {
-        if let Ok(key) = upstream_key(pool, &reservation.fence, reservation.slot) {
+        let router = &hub.cluster.router;
+        if hub.may_forward_writes(router.is_leased(hub.clock.boot_time()))
+            && let Some(key) = UpstreamKey::of(&router.view(), target, Proto::Resp2)
+        {
             // A shared upstream has the permissions of the client that it has named last, and these
             // may not allow the request. So it takes an upstream of its own.
             let upstream = pool.dedicated_upstream(key, Purpose::Waits);

@@ -52,7 +52,9 @@ use larder_base::clock::MonoTime;
 use larder_base::limits::{SHARED_REPLY_MIN, WRITE_SLICES, YIELD_AFTER_READS};
 use larder_cluster_rules::gateway_request_order::LinkId;
 use larder_cluster_rules::id::NodeProcess;
+use larder_cluster_rules::routing::RoutingView;
 use larder_cluster_rules::slot_table::Member;
+use larder_command::cluster::gateway::PartTarget;
 use larder_command::core::gateway_link::{LinkClient, LinkMessage, Refusal};
 use larder_hub::Hub;
 use larder_hub::cluster::fencing::Fence;
@@ -76,6 +78,18 @@ pub(crate) struct UpstreamKey {
     pub proto: Proto,
     /// The database that the upstream selects at its start.
     pub database: usize,
+}
+
+impl UpstreamKey {
+    /// The key of an upstream to the node of `target`; `None` unless that is present.
+    pub(crate) fn of(view: &RoutingView, target: PartTarget, proto: Proto) -> Option<Self> {
+        let member = target.member(view).filter(|member| member.is_present())?;
+        Some(Self {
+            address: member.peer_address,
+            proto,
+            database: target.database(view.table.spread),
+        })
+    }
 }
 
 /// Key of a script that was sent to a node.
@@ -109,8 +123,8 @@ pub(crate) enum Purpose {
     /// Requests that may wait at the other node: blocking commands, scripts, and requests that wait
     /// for a script.
     Waits,
-    /// Watched keys of one client. An idle connection is still in use.
-    Watch,
+    /// Watched keys or reserved slots of one client. An idle connection is still in use.
+    Lent,
 }
 
 #[derive(Default)]
@@ -245,6 +259,12 @@ impl Upstream {
         self.state.borrow().in_flight.len()
     }
 
+    /// Whether requests other than its own messages are pending.
+    pub(crate) fn has_calls(&self) -> bool {
+        let state = self.state.borrow();
+        state.in_flight.iter().any(|sent| sent.call.is_some())
+    }
+
     /// Sends `replies` complete requests. If the upstream is closed, they fail at once.
     pub(crate) fn send(
         &self,
@@ -333,8 +353,9 @@ impl Upstream {
         }
     }
 
+    /// Sends a message whose reply is OK.
     #[inline(never)]
-    fn send_message(&self, message: LinkMessage<'_>) {
+    pub(crate) fn send_message(&self, message: LinkMessage<'_>) {
         self.push(None, &encode_message(message), 1);
     }
 
@@ -521,7 +542,7 @@ impl UpstreamState {
 
         self.last_member = now;
         // An idle upstream may still watch keys.
-        is_idle && self.purpose != Purpose::Watch && now > self.last_used + GATEWAY_IDLE
+        is_idle && self.purpose != Purpose::Lent && now > self.last_used + GATEWAY_IDLE
     }
 
     fn push(&mut self, call: Option<Rc<UpstreamCall>>, bytes: &Bytes, replies: u32) {
@@ -636,7 +657,7 @@ mod tests {
     #[test]
     fn an_upstream_ends_when_it_is_unused_or_its_node_has_left() {
         let late = MonoTime::ZERO + 2 * GATEWAY_IDLE;
-        for (purpose, ends_idle) in [(Purpose::Requests, true), (Purpose::Watch, false)] {
+        for (purpose, ends_idle) in [(Purpose::Requests, true), (Purpose::Lent, false)] {
             let mut state = UpstreamState {
                 purpose,
                 ..UpstreamState::default()

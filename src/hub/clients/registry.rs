@@ -50,6 +50,12 @@ pub struct Clients {
 }
 
 impl Clients {
+    /// Lets the ids begin at a `random` multiple of 2^32, so that an id names one client in the
+    /// whole cluster. They stay below 2^53, up to which JavaScript counts exactly.
+    pub fn take_own_ids(&mut self, random: u64) {
+        *self.last_id.get_mut() = random >> 44 << 32;
+    }
+
     /// Registers a new client; `None` if `limit` clients are connected.
     pub fn register(&self, new: NewClient, limit: usize) -> Option<Arc<Client>> {
         self.accepted.fetch_add(1, Ordering::Relaxed);

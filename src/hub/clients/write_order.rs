@@ -16,17 +16,20 @@
 //! an earlier [`Place`], so no two wait for each other. Nothing waits in normal operation.
 //!
 //! Bounds: one entry for each connection and worker. A write waits no longer than the command or
-//! the request before it, as in Redis.
+//! the request before it, as in Redis. Clients that leave at once wait for no reply, so the
+//! listeners [slow them down](Hub::keep_up_with_left_clients).
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
 
 use crate::Hub;
 use crate::clients::{Client, signal};
+use larder_base::clock::MonoTime;
 use larder_base::lock::Mutex;
 use larder_base::slot::Slot;
 use larder_base::wait::WakeEvent;
@@ -34,6 +37,10 @@ use larder_cluster_rules::slot_set::SlotSet;
 
 /// A worker's turn or a waiting write is overdue after this time. Clients have longer timeouts.
 pub const OVERDUE_AFTER: Duration = Duration::from_millis(50);
+/// With this many clients whose writes hold up others, the listeners accept no further ones.
+const LEFT_MAX: usize = 16;
+/// If none of these writes has ended for this long, they wait for a failure to pass.
+const STUCK_AFTER: Duration = Duration::from_millis(250);
 
 /// See the module.
 #[derive(Debug)]
@@ -43,6 +50,8 @@ pub struct WriteOrder {
     state: Mutex<OrderState>,
     /// The number of the last round that was asked for.
     requested: watch::Sender<u64>,
+    /// The writes of a client that has left have ended.
+    left_ended: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -55,6 +64,8 @@ struct OrderState {
     overdue: usize,
     /// What the clients that have left may still write.
     left: BTreeMap<Place, LeftWrites>,
+    /// When the last of them was removed.
+    left_ended_at: Option<MonoTime>,
     next_number: u64,
 }
 
@@ -112,6 +123,7 @@ impl WriteOrder {
                 ..OrderState::default()
             }),
             requested: watch::Sender::new(0),
+            left_ended: Notify::new(),
         }
     }
 
@@ -211,7 +223,29 @@ impl Hub {
             state.finished_round() > earlier
         });
         if is_last {
-            self.clients.sleepers.wake(WakeEvent::TurnCame);
+            self.clients.sleepers.wake(WakeEvent::RoundEnded);
+        }
+    }
+
+    /// Waits while the writes of many clients that have left are being worked off. Such clients
+    /// could otherwise arrive faster than their writes end, and each later write would wait longer.
+    /// Redis has this limit by its single thread.
+    pub async fn keep_up_with_left_clients(&self) {
+        let order = &self.write_order;
+        while order.is_enforced() {
+            let ended = order.left_ended.notified();
+            let since_progress = order.change(|state| {
+                let ended_at = state.left_ended_at.filter(|_| state.left.len() >= LEFT_MAX);
+                ended_at.map(|at| self.clock.mono_time().since(at))
+            });
+
+            let Some(patience) = since_progress.and_then(|since| STUCK_AFTER.checked_sub(since))
+            else {
+                return;
+            };
+            if timeout(patience, ended).await.is_err() {
+                return;
+            }
         }
     }
 }
@@ -260,9 +294,12 @@ impl Drop for Overdue {
     fn drop(&mut self) {
         let removed = self.hub.write_order.change(|state| {
             state.overdue -= 1;
-            state.left.remove(&self.place?)
+            let removed = state.left.remove(&self.place?);
+            state.left_ended_at = Some(self.hub.clock.mono_time());
+            removed
         });
         if let Some(writes) = removed {
+            self.hub.write_order.left_ended.notify_waiters();
             writes.wake_followers();
         }
     }

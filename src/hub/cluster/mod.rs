@@ -10,6 +10,7 @@
 //! - `sentinel`: the gateway that the Sentinel port names as the master
 //! - `links`: the gateway's links, on their way to the workers
 //! - `fencing`: ends the links and the gateway's connections of a node that was declared dead
+//! - `reservations`: the slots that gateways have reserved for requests over several slots
 //! - `outages`: the nodes for which the gateway has just waited without an answer
 //! - `stalls`: the time for which this node has stood still, and the wait for a lease
 
@@ -18,6 +19,7 @@ pub mod fencing;
 mod forecast;
 pub mod links;
 pub(crate) mod outages;
+pub mod reservations;
 pub mod sentinel;
 pub mod settings;
 pub mod stalls;
@@ -34,9 +36,10 @@ use crate::cluster::counters::{ClusterCounters, GatewayCounters};
 use crate::cluster::fencing::Fences;
 use crate::cluster::links::GatewayLinks;
 use crate::cluster::outages::Outages;
+use crate::cluster::reservations::SlotReservations;
 use crate::cluster::settings::Submissions;
 use crate::stats::histogram::{Distribution, Histogram};
-use larder_base::clock::UnixTime;
+use larder_base::clock::{Clock, UnixTime};
 use larder_base::lock::{Mutex, RwLock};
 use larder_base::slot::Slot;
 use larder_cluster_rules::health::TimeoutAdvice;
@@ -256,6 +259,7 @@ pub type PendingAdminRequest = (AdminRequest, oneshot::Sender<Result<(), AdminEr
 pub struct ClusterHandle {
     /// Decides whether this node serves a slot, and names the owner otherwise.
     pub router: Arc<SlotRouter>,
+    pub reservations: Arc<SlotReservations>,
     pub counters: ClusterCounters,
     pub gateway: GatewayCounters,
     /// Open connections of the gateway to other nodes.
@@ -278,9 +282,10 @@ pub struct ClusterHandle {
 
 impl ClusterHandle {
     /// A handle without a cluster.
-    pub fn new(router: SlotRouter) -> Self {
+    pub fn new(router: SlotRouter, clock: Clock) -> Self {
         let (request_sender, request_receiver) = mpsc::channel(ADMIN_REQUESTS_MAX);
         Self {
+            reservations: Arc::new(SlotReservations::new(clock, router.is_clustered())),
             router: Arc::new(router),
             counters: ClusterCounters::default(),
             gateway: GatewayCounters::default(),

@@ -17,6 +17,7 @@
 //! - `slot_loss`: ends subscriptions to shard channels of lost slots
 //! - [`event_demand`]: whether the gateway's clients want the keyspace events of other nodes
 //! - [`forward`]: messages from and to other nodes
+//! - [`subscriber_counts`]: the numbers of subscribers on the other nodes
 //! - [`keyspace_events`]: changes of keys, and their listeners
 //! - [`keyspace_notifications`]: publishes these changes
 
@@ -28,6 +29,7 @@ pub mod keyspace_events;
 pub mod keyspace_notifications;
 mod patterns;
 mod slot_loss;
+pub mod subscriber_counts;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -40,6 +42,7 @@ use crate::clients::{Client, OutputBufferLimit, PushOutcome, flag};
 use crate::pubsub::channels::{Channels, SubscriberSet, SubscriptionTable};
 use crate::pubsub::event_demand::EventDemand;
 use crate::pubsub::forward::ForwardQueues;
+use crate::pubsub::subscriber_counts::SubscriberCounts;
 use larder_base::clock::UnixTime;
 use larder_base::limits::SHARED_REPLY_MIN;
 use larder_base::lock::Mutex;
@@ -81,6 +84,7 @@ pub struct PubSub {
     /// Published messages from and to other nodes.
     pub forward: ForwardQueues,
     pub event_demand: EventDemand,
+    pub subscriber_counts: SubscriberCounts,
     channels: Channels,
     patterns: Patterns,
     shard_channels: Channels,
@@ -134,6 +138,7 @@ impl PubSub {
             if client.adjust_subscriptions(kind as usize, true) {
                 self.clients.fetch_add(1, Ordering::Relaxed);
             }
+            self.subscriber_counts.count(kind, name, true);
             self.track_event_subscription(kind, name, client, true);
         }
         is_new
@@ -146,6 +151,7 @@ impl PubSub {
             if client.adjust_subscriptions(kind as usize, false) {
                 self.clients.fetch_sub(1, Ordering::Relaxed);
             }
+            self.subscriber_counts.count(kind, name, false);
             self.track_event_subscription(kind, name, client, false);
         }
         was_there

@@ -57,8 +57,14 @@ pub(crate) fn own_setup(hub: &Hub, refusals: Option<Refusals>) -> Setup {
         expires_ms: expiry.at_ms,
     });
 
+    // The password itself is secret, but a node that asks for none leaves all keys open.
+    let mut settings = shared_settings(&config);
+    let is_open = hub.security.users.default_user().is_open();
+    let password = if is_open { "empty" } else { "set" };
+    settings.insert("requirepass".to_owned(), password.to_owned());
+
     Setup {
-        settings: shared_settings(&config),
+        settings,
         snapshot,
         certificate,
         refusals,

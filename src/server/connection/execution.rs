@@ -364,7 +364,7 @@ impl Connection {
         }
 
         if needs_ticket
-            && let Some(attempt) = miss_turn(
+            && let Some(missed) = miss_turn(
                 &mut self.waiting,
                 worker,
                 &mut self.movable.session,
@@ -372,15 +372,19 @@ impl Connection {
                 *args,
             )
         {
-            return self.end_missed_turn(attempt);
+            return self.end_missed_turn(missed);
         }
 
         let link_mark = path
             .meets(|| self.movable.session.link().is_some())
             .then(|| backpressure::begin_link_reply(worker, reply));
         if link_mark.is_some()
-            && handle_message(&worker.hub, &mut self.movable.session, reply, *args)
+            && let Some(outcome) = handle_message(worker, &mut self.movable.session, reply, *args)
         {
+            if let CommandOutcome::Retry(reason) = outcome {
+                return self.prepare_retry(reason);
+            }
+            self.close_if_asked();
             return Attempt::Consumed;
         }
 
@@ -446,12 +450,17 @@ impl Connection {
     /// Ends an attempt that [`miss_turn`] has stopped.
     #[cold]
     #[inline(never)]
-    fn end_missed_turn(&mut self, attempt: Attempt) -> Attempt {
-        match attempt {
-            Attempt::Consumed => self.end_request(),
-            Attempt::Waits | Attempt::Yields => self.pause(Wait::Turn),
+    fn end_missed_turn(&mut self, missed: MissedTurn) -> Attempt {
+        match missed {
+            MissedTurn::Refused => {
+                self.end_request();
+                Attempt::Consumed
+            }
+            MissedTurn::Waits(wait) => {
+                self.pause(wait);
+                Attempt::Waits
+            }
         }
-        attempt
     }
 
     /// Arranges what must happen before the current request runs again.
@@ -498,6 +507,11 @@ impl Connection {
     #[inline]
     pub(super) fn end_request(&mut self) {
         self.guard.client.commands.add(1);
+        self.close_if_asked();
+    }
+
+    #[inline]
+    fn close_if_asked(&mut self) {
         match self.movable.session.closing {
             None => {}
             Some(Closing::AfterReply) => {
@@ -510,6 +524,13 @@ impl Connection {
     }
 }
 
+/// What becomes of a write that may not run now.
+#[derive(Clone, Copy)]
+enum MissedTurn {
+    Refused,
+    Waits(Wait),
+}
+
 /// What becomes of a request whose turn in the order of writes has not come; `None` if it may run.
 #[cold]
 #[inline(never)]
@@ -519,16 +540,16 @@ fn miss_turn(
     session: &mut Session,
     reply: &mut Reply,
     args: Args<'_>,
-) -> Option<Attempt> {
+) -> Option<MissedTurn> {
     if !session.authenticated {
         return None;
     }
     match check_turn(waiting, worker, session, args) {
         Turn::Come => None,
-        Turn::Awaited => Some(Attempt::Waits),
+        Turn::Awaited(wait) => Some(MissedTurn::Waits(wait)),
         Turn::Busy(error) => {
             refuse(worker, session, reply, args, error);
-            Some(Attempt::Consumed)
+            Some(MissedTurn::Refused)
         }
     }
 }

@@ -10,7 +10,6 @@ use larder_base::slot::Slot;
 
 use larder_gateway::{GatewayContext, Pipeline, RemoteBlockingCommand};
 use larder_hub::clients::flag;
-use larder_resp::reply::Reply;
 
 /// Creates the pipeline of a connection. The connection has its waker from the first poll on.
 #[cold]
@@ -60,10 +59,6 @@ impl Connection {
         {
             self.movable.state = ConnectionState::Closing;
         }
-        if pipeline.lease_expired {
-            self.movable.state = ConnectionState::Aborted;
-            scratch.output = Reply::default();
-        }
 
         if !pipeline.has_pending() && !self.guard.client.has(flag::GATEWAY) {
             self.pipeline = None;
@@ -82,19 +77,19 @@ impl Connection {
 
     /// Puts back the elements that the gateway of a closed link has not taken.
     pub(super) fn return_reserved(&mut self) {
-        if let Some(reservation) = self
+        if let Some(popped) = self
             .movable
             .session
             .link_mut()
-            .and_then(|link| link.reservation.take())
+            .and_then(|link| link.popped.take())
         {
-            larder_gateway::give_back(&self.guard.context.upstreams, *reservation);
+            larder_gateway::give_back(&self.guard.context.upstreams, *popped);
         }
     }
 
     /// Whether replies of other nodes are pending, also those that the client will not get.
     pub(super) fn awaits_remote_replies(&self) -> bool {
-        self.pipeline_is(|pipeline| pipeline.has_pending() || pipeline.has_dropped_writes())
+        self.pipeline_is(|pipeline| pipeline.has_pending() || pipeline.has_claims())
     }
 
     /// Keeps the messages of a client that caches keys behind the pending replies. Returns false if
@@ -121,8 +116,8 @@ impl Connection {
         if !is_blocked && !pipeline.is_stalled(&self.movable.session) {
             return None;
         }
-        if is_blocked && self.is_leaving() {
-            // The client needs no reply any more.
+        // A command that was sent a moment ago may have its element, so the owner's answer counts.
+        if self.movable.input_ended && pipeline.has_been_blocked(&scratch.worker.hub) {
             return Some(NextStep::Close);
         }
         // Reading also notices when the client disconnects.

@@ -10,7 +10,8 @@
 //! new owner may lack the writes. The connection is then closed without a reply, as it is when the
 //! node gives up the wait.
 //!
-//! On a single server with `save`, the reply to FLUSHALL waits in the same way for a snapshot.
+//! On a single server with `save`, the reply to FLUSHALL waits in the same way for a snapshot. At a
+//! gateway, that to a subscription waits until the other nodes count the subscriber.
 //!
 //! Bounds: `client-output-high-watermark` for the output, and [`HELD_BATCHES_MAX`]. Further batches
 //! join the last.
@@ -87,7 +88,10 @@ pub(super) fn held_bytes(
         LeaseState::Valid if replies.awaits_snapshot(&worker.hub, client) => {
             Ok(replies.0.front().map(|first| first.start))
         }
-        LeaseState::Valid => replies.release(&worker.hub.replication, client),
+        LeaseState::Valid => {
+            let announced = replies.announced_changes(&worker.hub, client);
+            replies.release(&worker.hub.replication, client, announced)
+        }
         LeaseState::Awaited => {
             worker
                 .hub
@@ -122,6 +126,7 @@ impl HeldReplies {
             && let Some(last) = self.0.back_mut()
         {
             last.awaited.flush = awaited.flush;
+            last.awaited.announcement = awaited.announcement;
             return last.awaited.writes.append(&mut awaited.writes);
         }
         // The output before an earlier batch may leave at any time, and a mark within it would then
@@ -141,19 +146,34 @@ impl HeldReplies {
         hub.persistence.status().save.attempted_flushes < flush
     }
 
-    /// Releases the batches whose writes all replicas have. Returns the start of the first one that
-    /// must wait on.
+    /// The number of changes of subscriptions that the other nodes know. If a reply waits for more,
+    /// the client is woken when it rises.
+    fn announced_changes(&self, hub: &Hub, client: &Arc<Client>) -> u64 {
+        let counts = &hub.pubsub.subscriber_counts;
+        let awaited = self.0.back().map_or(0, |last| last.awaited.announcement);
+        if counts.announced() < awaited {
+            let sleepers = &hub.clients.sleepers;
+            sleepers.add(WakeEvent::SubscribersAnnounced, client);
+        }
+        counts.announced()
+    }
+
+    /// Releases the batches whose writes all replicas have, and whose subscriptions are among the
+    /// `announced` ones. Returns the start of the first one that must wait on.
     fn release(
         &mut self,
         replication: &Replication,
         client: &Arc<Client>,
+        announced: u64,
     ) -> Result<Option<OutputMark>, UnknownOutcome> {
         // The first batch is the oldest, so a failover during any wait shows in its count.
         let failovers = self.0.front().map(|first| first.awaited.failovers);
 
         let mut start = None;
         while let Some(first) = self.0.front_mut() {
-            if !first.awaited.are_applied(replication, client) {
+            if first.awaited.announcement > announced
+                || !first.awaited.are_applied(replication, client)
+            {
                 start = Some(first.start);
                 break;
             }
@@ -235,7 +255,7 @@ mod tests {
 
         /// Sends what may leave, and returns the numbers in it.
         fn send(&mut self) -> Result<Vec<u64>, UnknownOutcome> {
-            let start = self.held.release(&self.replication, &self.client)?;
+            let start = self.held.release(&self.replication, &self.client, 0)?;
             let held_bytes = start.map_or(0, |start| self.reply.bytes_since(start));
             let end = start.unwrap_or_else(|| self.reply.mark());
             let rest = self.reply.split_off(end);

@@ -58,6 +58,7 @@ use larder_base::limits::{READ_BYTES, WRITE_SLICES, YIELD_AFTER_READS};
 use larder_cluster_rules::slot_table::ClientNetwork;
 use larder_command::acl::login;
 use larder_command::core::context::WorkerLocal;
+use larder_command::core::gateway_link::LinkSession;
 use larder_command::core::gateway_session::GatewaySession;
 use larder_command::core::reply_memory::may_have_removed;
 use larder_command::core::session::{Origin, Session};
@@ -205,6 +206,9 @@ impl Connection {
             // their buffers by then, and so never touch the sum that all workers share.
             if self.has_report() {
                 self.report(&mut scratch.worker);
+            }
+            if self.movable.session.waiting.is_some() || self.movable.blocked.is_some() {
+                self.leave_unawaited_reservation();
             }
             if self.waiting.is_some() || self.has_left() {
                 self.update_waiting_writes(cx, &scratch.worker, &next);
@@ -434,7 +438,7 @@ impl Connection {
                 .movable
                 .session
                 .link()
-                .is_some_and(|link| link.reservation.is_some());
+                .is_some_and(LinkSession::is_in_use);
 
         if self.is_draining() && !has_work {
             self.close_gracefully()

@@ -81,6 +81,22 @@ impl Connection {
         }
     }
 
+    /// Gives up the request's turn in a reserved slot, unless that is what it waits for. Other
+    /// clients wait behind it, and this one may never read its replies.
+    #[cold]
+    pub(super) fn leave_unawaited_reservation(&mut self) {
+        let pause = self.pause.as_ref();
+        if pause.is_some_and(|pause| pause.wait == Wait::Reservation) {
+            return;
+        }
+
+        self.movable.session.take_reservation();
+        let blocked = self.movable.blocked.as_mut();
+        if let Some(parked) = blocked.and_then(|blocked| blocked.retry.as_mut()) {
+            parked.session.take_reservation();
+        }
+    }
+
     /// Whether the request that waits, and those behind it, are dropped if the client leaves. A
     /// blocked command such as BLPOP always is, or it would pop an element that nobody receives.
     pub(super) fn drops_requests(&self) -> bool {

@@ -11,7 +11,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::{Connection, ConnectionState, NextStep, exceeds};
 use larder_base::limits::READ_BYTES;
-use larder_base::wait::WakeEvent;
+use larder_base::wait::{Wait, WakeEvent};
 use larder_cluster_rules::routing::RoutingView;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_command::core::context::WorkerLocal;
@@ -40,7 +40,7 @@ pub(super) struct WaitingWrites {
 /// Whether a request may run now.
 pub(super) enum Turn {
     Come,
-    Awaited,
+    Awaited(Wait),
     /// It waits for a script that is over `busy-reply-threshold`, and gets this error.
     Busy(Error),
 }
@@ -105,8 +105,8 @@ impl Connection {
     /// will still run, so it stays until then, to hold up the later ones.
     #[cold]
     pub(super) fn end_after_write_error(&mut self) {
-        let has_writes = self.movable.session.has_pending_writes()
-            || self.pipeline_is(Pipeline::has_dropped_writes);
+        let has_writes =
+            self.movable.session.has_pending_writes() || self.pipeline_is(Pipeline::has_claims);
         if self.pipeline_is(Pipeline::is_blocked) || !has_writes {
             self.movable.state = ConnectionState::Aborted;
             return;
@@ -164,7 +164,7 @@ impl Connection {
     fn slots_in_flight(&self) -> SlotSet {
         let offloaded = self.offloaded_slots().cloned().unwrap_or_default();
         match &self.pipeline {
-            Some(pipeline) => offloaded.union(&pipeline.written_slots()),
+            Some(pipeline) => offloaded.union(&pipeline.claimed_slots()),
             None => offloaded,
         }
     }
@@ -215,9 +215,9 @@ pub(super) fn check_turn(
     if !order.has_passed_round(*ticket) && !hub.shutdown_signal.is_closing() {
         // The round may end just before the client is listed, so it is tested again.
         let sleepers = &hub.clients.sleepers;
-        sleepers.add(WakeEvent::TurnCame, &session.client);
+        sleepers.add(WakeEvent::RoundEnded, &session.client);
         if !order.has_passed_round(*ticket) {
-            return Turn::Awaited;
+            return Turn::Awaited(Wait::Round);
         }
     }
     // The gateway of a link has ordered its writes. If they waited for those that this node has
@@ -227,5 +227,5 @@ pub(super) fn check_turn(
         return Turn::Come;
     }
     let busy = hub.scripting.running.busy_error(ShardSet::ALL);
-    busy.map_or(Turn::Awaited, Turn::Busy)
+    busy.map_or(Turn::Awaited(Wait::Turn), Turn::Busy)
 }

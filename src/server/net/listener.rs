@@ -420,6 +420,7 @@ impl Acceptor {
             Ok(connection) => {
                 self.backoff_ms = *ACCEPT_BACKOFF_MS.start();
                 self.admit(connection, fence).await;
+                self.hub.keep_up_with_left_clients().await;
             }
             Err(error) => self.back_off(error).await,
         }

@@ -5,6 +5,7 @@ use larder::base::slot::slot_of;
 use larder::cluster_rules::id::{NodeId, NodeProcess};
 use larder::cluster_rules::slot_table::{Member, SlotTable};
 use larder::command::core::gateway_link::{LinkMessage, Refusal};
+use larder::hub::Hub;
 use larder::hub::cluster::links::{Link, LinkCipher};
 use larder::hub::pubsub::SubscriptionKind;
 use larder::resp::args::OwnedArgs;
@@ -30,7 +31,7 @@ use support::server::wait_until;
 const QUIET: Duration = Duration::from_millis(200);
 /// Longest wait for an event.
 const LIMIT: Duration = Duration::from_secs(30);
-const SHORT_HOLD: &str = "CONFIG SET gateway-hold-timeout 500";
+const SHORT_HOLD: &str = "gateway-hold-timeout 500";
 /// A script's loop that [`TestGateway::during_script`] ends.
 const UNTIL_RELEASED: &str = "while redis.call('PUBSUB', 'NUMSUB', 'released')[2] == 0 do end";
 
@@ -73,7 +74,10 @@ impl LinkCipher for NoCipher {
 
 /// Opens a link without a handshake.
 fn open_link(address: SocketAddr, node: NodeId) -> io::Result<Link> {
-    let socket = TcpStream::connect(address)?;
+    into_link(TcpStream::connect(address)?, node)
+}
+
+fn into_link(socket: TcpStream, node: NodeId) -> io::Result<Link> {
     socket.set_nonblocking(true)?;
     Ok(Link {
         socket: Transport::Detached(socket),
@@ -173,7 +177,9 @@ fn serve_connection(stream: TcpStream, log: &Log, policy: &Policy) -> Option<()>
                 LinkMessage::AcknowledgeRefusals => refused_slots.clear(),
                 _ => {}
             }
-            output.write_all(b"+OK\r\n").ok()?;
+            let is_reservation = matches!(message, LinkMessage::Reserve(_));
+            let reply = if is_reservation { ":1" } else { "+OK" };
+            write!(output, "{reply}\r\n").ok()?;
             continue;
         }
         let words: Vec<String> = request.items().iter().map(Frame::text).collect();
@@ -219,14 +225,18 @@ impl TestGateway {
             .gateway_links
             .take_dial_requests()
             .expect("no node's tasks run");
+        let hub = Arc::downgrade(&node.hub);
         thread::spawn(move || {
             while let Some(request) = requests.blocking_recv() {
-                let node = if request.address.port() == ports[0] {
-                    ids[0]
-                } else {
-                    ids[1]
+                let fake = ports
+                    .iter()
+                    .position(|port| *port == request.address.port());
+                let link = match (fake, hub.upgrade()) {
+                    (Some(at), _) => open_link(request.address, ids[at]),
+                    (None, Some(hub)) => into_link(link_to(&hub, id(0)), id(0)),
+                    (None, None) => return,
                 };
-                drop(request.result.send(open_link(request.address, node)));
+                drop(request.result.send(link));
             }
         });
         let fake = |number, port| Member {
@@ -262,6 +272,12 @@ impl TestGateway {
 
     fn connect(&self) -> Client {
         Client::connect(self.gateway).expect("the gateway")
+    }
+
+    /// Sets a parameter of the gateway's node alone.
+    fn configure(&self, setting: &str) {
+        let mut control = Client::connect(self.node.address).expect("the node");
+        control.check(&format!("CONFIG SET {setting}"), "OK");
     }
 
     /// Assigns the slot to another member in the gateway node's table only.
@@ -329,7 +345,7 @@ fn requests_go_only_to_members() {
     });
     let stage = TestGateway::with_ids([redirecting, stranger], [id(1), id(7)]);
     let mut client = stage.connect();
-    client.check(SHORT_HOLD, "OK");
+    stage.configure(SHORT_HOLD);
     let reply = client.cmd(&["SET", &stage.key, "1"]).to_string();
     assert!(
         reply.starts_with(&format!("-CLUSTERDOWN Slot {} waits for node ", stage.slot)),
@@ -493,7 +509,7 @@ fn a_worker_that_is_replaced_within_a_batch_lets_no_request_overtake() {
     let owner = fake_node(&log, execute);
     let stage = TestGateway::new([owner, owner]);
     let mut client = stage.connect();
-    client.check("CONFIG SET busy-reply-threshold 1", "OK");
+    stage.configure("busy-reply-threshold 1");
 
     let [first, second] = ["a", "b"].map(|value| encode(&["APPEND", &stage.key, value]));
     client.send_raw(&[first, stage.stalling_script(), second].concat());
@@ -531,9 +547,11 @@ fn a_split_request_that_meets_a_script_overtakes_no_write() {
         });
         let delete = format!("DEL {local_key} #");
         send(&mut client, &stage.key, &["APPEND # a", &delete]);
-        assert!(expected.iter().all(|line| log.has(line, LIMIT)));
+        assert!(log.has(&expected[0], LIMIT));
+        assert!(!log.has(&expected[1], QUIET), "a part has run alone");
     });
 
+    assert!(log.has(&expected[1], LIMIT));
     assert_eq!(log.lines(), expected);
 }
 
@@ -621,38 +639,18 @@ fn reads_are_not_retried_after_a_later_write() {
 }
 
 #[test]
-fn a_write_that_breaks_its_link_is_repeated_only_once() {
-    let log = Arc::new(Log::default());
-    let owner = fake_node(&log, |log, request| {
-        log.note(request);
-        Answer::Hangup
-    });
-    let stage = TestGateway::new([owner, owner]);
-    let mut client = stage.connect();
-    send(&mut client, &stage.key, &["GETLEASE #"]);
-    assert_eq!(client.reply_or_close(), None);
-    assert_eq!(log.lines().len(), 2, "{:#?}", log.lines());
-}
-
-/// An error would tell the client that its write has had no effect.
-#[test]
-fn a_write_that_may_have_run_does_not_get_the_error_of_its_repetition() {
-    for error in ["-NOREPLICAS Not enough good replicas to write.", "-OOM"] {
+fn a_write_that_may_have_run_is_not_repeated() {
+    for write in ["SET # 1", "DEL #", "GETLEASE #"] {
         let log = Arc::new(Log::default());
-        let owner = fake_node(&log, move |log, request| match log.note(request) {
+        let owner = fake_node(&log, |log, request| match log.note(request) {
             1 => Answer::Hangup,
-            _ => reply_text(error),
+            _ => reply_text(":1"),
         });
         let stage = TestGateway::new([owner, owner]);
-        let set = format!("SET {} 1", stage.key);
-
         let mut client = stage.connect();
-        client.send_line(&set);
-        assert_eq!(client.reply_or_close(), None);
-        assert_eq!(log.times(&set), 2, "{:#?}", log.lines());
-
-        // The error of a first attempt is true.
-        stage.connect().check(&set, error);
+        send(&mut client, &stage.key, &[write]);
+        assert_eq!(client.reply_or_close(), None, "{write}");
+        assert_eq!(log.lines().len(), 1, "{:#?}", log.lines());
     }
 }
 
@@ -745,11 +743,11 @@ fn a_held_watch_protects_the_transaction_at_the_next_owner() {
     );
 }
 
-/// Opens a link to the node, as the gateway of another one does.
-fn link_to(node: &Node) -> TcpStream {
+/// Opens a link to the node, as the gateway of the node `from` does.
+fn link_to(hub: &Hub, from: NodeId) -> TcpStream {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-    let accepted = open_link(listener.local_addr().expect("an address"), id(1)).expect("a link");
-    let links = &node.hub.cluster.gateway_links;
+    let accepted = open_link(listener.local_addr().expect("an address"), from).expect("a link");
+    let links = &hub.cluster.gateway_links;
     wait_until("the node accepts links", || links.reserve().is_some());
     links.reserve().expect("a place").send(accepted);
     let (link, _) = listener.accept().expect("a connection");
@@ -762,7 +760,7 @@ fn link_to(node: &Node) -> TcpStream {
 fn a_command_that_is_blocked_on_a_link_is_refused_when_the_lease_expires() {
     let (nodes, _) = crate::in_process::nodes::cluster(1);
     let hub = &nodes[0].hub;
-    let mut link = link_to(&nodes[0]);
+    let mut link = link_to(&nodes[0].hub, id(1));
     link.write_all(&encode(&["BLPOP", "jobs", "0"]))
         .expect("a request");
     let waiters = || hub.clients.blocked.waiters_on_keys(|_, _| true);
@@ -793,7 +791,7 @@ fn requests_behind_a_refused_one_fail_until_the_gateway_confirms() {
     let slot = slot_of(key.as_bytes()).number();
     let mut without = SlotTable::clone(&table);
     migrate(&mut without, &[(slot, slot)], id(1));
-    let mut link = link_to(&nodes[0]);
+    let mut link = link_to(&nodes[0].hub, id(1));
     let mut check = |request: &[u8], expected: &[u8]| {
         let mut reply = vec![0; expected.len()];
         link.write_all(request)
@@ -857,7 +855,7 @@ fn enqueue_job(answer: fn() -> Answer) -> (String, Vec<String>) {
         .find(is_of_second)
         .expect("every node owns slots");
     let mut client = stage.connect();
-    client.check(SHORT_HOLD, "OK");
+    stage.configure(SHORT_HOLD);
     client.check_all(&format!(
         "MULTI => OK\nRPUSH {queue} 1 => QUEUED\nHSET {} f v => QUEUED",
         stage.key

@@ -18,6 +18,7 @@ mod lease_times;
 mod leases;
 mod local_copies;
 mod replicas;
+mod reservations;
 mod retries;
 mod succession;
 
@@ -36,6 +37,7 @@ use lease_times::LeaseTimes;
 use leases::Leases;
 use local_copies::LocalCopies;
 use replicas::Replicas;
+use reservations::Reservations;
 use retries::Retries;
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 use succession::Succession;
@@ -528,27 +530,31 @@ fn a_lease_ends_at_its_holder_first_if_the_clocks_differ_by_a_tenth() {
     breaks("similar clocks", LeaseTimes::new(15));
 }
 
-/// Pipelines for the model of the gateway, with the slots of each request. The last two have
-/// millions of states, and are explored only with `LARDER_TEST_FULL=1`.
-const PIPELINES: [&[Request]; 5] = {
-    use gateway_order::Command::{Alone, Eval, Get, Incr, Set};
+/// Pipelines for the model of the gateway, with the slots of each request.
+const PIPELINES: [&[Request]; 7] = {
+    use gateway_order::Command::{Eval, Flush, Get, Mget, Mset, Pop, Set};
     [
         &[(Set, &[0]), (Set, &[0]), (Get, &[0])],
-        &[(Get, &[0]), (Set, &[0]), (Incr, &[0])],
-        &[(Set, &[1]), (Set, &[0]), (Alone, &[0])],
-        &[(Incr, &[0]), (Set, &[1, 0]), (Eval, &[0])],
-        &[(Set, &[0]), (Get, &[0]), (Set, &[0, 1])],
+        &[(Get, &[0]), (Set, &[0]), (Eval, &[0])],
+        &[(Set, &[1]), (Set, &[0]), (Pop, &[0])],
+        &[(Set, &[0]), (Mset, &[1, 0]), (Get, &[0])],
+        &[(Mget, &[0, 1]), (Set, &[0])],
+        &[(Mget, &[0, 1]), (Mget, &[1, 0])],
+        &[(Flush, &[0, 1]), (Get, &[1])],
     ]
 };
 
 #[test]
 fn the_gateway_keeps_the_order_of_each_slot() {
     let is_full = std::env::var_os("LARDER_TEST_FULL").is_some();
-    let count = if is_full { PIPELINES.len() } else { 3 };
-    for requests in &PIPELINES[..count] {
+    for requests in PIPELINES {
+        // With two faults, the pipeline of split reads has millions of states.
+        let is_large = requests
+            .iter()
+            .all(|request| request.0 == gateway_order::Command::Mget);
         let model = GatewayOrder {
             requests,
-            faults: 2,
+            faults: if is_large && !is_full { 1 } else { 2 },
             mistake: None,
         };
         holds_within(&format!("{requests:?}"), model, None);
@@ -557,17 +563,25 @@ fn the_gateway_keeps_the_order_of_each_slot() {
 
 #[test]
 fn a_mistake_in_the_order_of_the_gateway_is_found() {
-    for mistake in [
-        Mistake::IgnoreNewOwner,
-        Mistake::IgnoreNewLink,
-        Mistake::IgnoreLinkKind,
-        Mistake::PassErrorOn,
-        Mistake::IgnoreAcknowledgement,
-        Mistake::ForgetRefusal,
-        Mistake::RunHereUnasked,
+    for (mistake, pipeline) in [
+        (Mistake::IgnoreNewOwner, 0),
+        (Mistake::IgnoreNewLink, 1),
+        (Mistake::IgnoreLinkKind, 1),
+        (Mistake::PassErrorOn, 2),
+        (Mistake::IgnoreAcknowledgement, 0),
+        (Mistake::ForgetRefusal, 0),
+        (Mistake::RunHereUnasked, 0),
+        (Mistake::IgnoreSpans, 3),
+        (Mistake::IgnoreSpans, 4),
+        (Mistake::KeepLaterReads, 5),
+        (Mistake::ClaimOnlySentParts, 6),
+        (Mistake::MissLeavingAfterBadInput, 0),
+        (Mistake::IgnoreSilenceOfLentLinks, 3),
+        (Mistake::EndClaimWithRequest, 2),
+        (Mistake::ClosePausedClient, 0),
     ] {
         let model = GatewayOrder {
-            requests: PIPELINES[usize::from(mistake == Mistake::IgnoreLinkKind)],
+            requests: PIPELINES[pipeline],
             faults: 2,
             mistake: Some(mistake),
         };
@@ -576,14 +590,43 @@ fn a_mistake_in_the_order_of_the_gateway_is_found() {
 }
 
 #[test]
+fn requests_over_several_slots_are_serializable_and_all_end() {
+    use reservations::Actor::{HandOver, Plain, SplitRead, Transaction};
+    use reservations::Mistake::{IgnoreAge, KeepAfterConflict, RunEarly, WaitInAnyOrder};
+    const RING: &[reservations::Actor] = &[
+        Transaction(&[0, 2]),
+        Transaction(&[2, 1]),
+        Transaction(&[1, 0]),
+    ];
+    const MIXED: &[reservations::Actor] = &[
+        Transaction(&[0, 2]),
+        Transaction(&[2, 0]),
+        Plain(0),
+        HandOver(&[0, 1]),
+    ];
+    const READ: &[reservations::Actor] = &[
+        Transaction(&[0, 2]),
+        Transaction(&[2, 0]),
+        SplitRead(&[0, 2]),
+    ];
+
+    let model = |actors, mistake| Reservations { actors, mistake };
+    for actors in [RING, MIXED, READ] {
+        holds_within(&format!("{actors:?}"), model(actors, None), None);
+    }
+    for mistake in [KeepAfterConflict, WaitInAnyOrder, RunEarly, IgnoreAge] {
+        breaks(&format!("{mistake:?}"), model(READ, Some(mistake)));
+    }
+}
+
+#[test]
 fn the_gateway_repeats_only_what_is_safe() {
-    use RequestClass::{AllSlots, BlockedWrite, IdempotentWrite, Read, Unrepeatable, Watched};
+    use RequestClass::{AllSlots, BlockedWrite, Read, Watched, Write};
     let watched = Watched { writes: true };
     for class in [
         Read,
         BlockedWrite,
-        IdempotentWrite,
-        Unrepeatable,
+        Write,
         watched,
         Watched { writes: false },
         AllSlots,
@@ -598,8 +641,8 @@ fn the_gateway_repeats_only_what_is_safe() {
         );
     }
     for (class, failure) in [
-        (Unrepeatable, Failure::Lost),
-        (IdempotentWrite, Failure::MayStillRun),
+        (Write, Failure::Lost),
+        (Write, Failure::MayStillRun),
         (BlockedWrite, Failure::MayStillRun),
         (watched, Failure::NotServed),
     ] {

@@ -101,11 +101,11 @@ impl Model for Retries {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        use RequestClass::{AllSlots, Read, Unrepeatable, Watched};
+        use RequestClass::{AllSlots, Read, Watched, Write};
         vec![
             Property::always(
-                "an unrepeatable write runs at most once",
-                |model: &Self, state: &State| model.class != Unrepeatable || state.runs <= 1,
+                "a write runs at most once",
+                |model: &Self, state: &State| model.class != Write || state.runs <= 1,
             ),
             // A late flush causes only misses.
             Property::always(

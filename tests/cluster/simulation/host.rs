@@ -469,6 +469,9 @@ fn run(worker: &mut WorkerLocal, session: &mut Session, request: &OwnedArgs) -> 
     worker.refresh_now();
     let mut reply = Reply::new(Proto::Resp2);
     let progress = execute(worker, session, &mut reply, request.as_args());
+    // The request is not tried again, so it must hold up no other.
+    session.take_reservation();
+
     let mut slices = [std::io::IoSlice::new(&[]); 8];
     let filled = reply.slices(&mut slices);
     let text: String = slices[..filled]

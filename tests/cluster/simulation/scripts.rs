@@ -101,17 +101,16 @@ pub const SCRIPTS: &[Script] = &[
         gateway::no_request_waits_for_a_process_that_has_lost_power,
         4
     ),
-    script!(gateway::idempotent_writes_are_repeated_in_order, 16),
+    script!(gateway::reads_are_repeated_in_order, 16),
     script!(
-        gateway::other_writes_close_the_connection_after_the_earlier_replies,
+        gateway::writes_close_the_connection_after_the_earlier_replies,
         16
     ),
-    script!(gateway::no_write_is_repeated_if_all_wait_for_replicas, 4),
     script!(
-        gateway::a_lost_write_closes_the_connection_when_its_hold_ends,
+        gateway::no_blocked_pop_is_repeated_if_all_writes_wait_for_replicas,
         4
     ),
-    script!(gateway::busy_cache_clients_notice_only_a_pause, 8),
+    script!(gateway::busy_readers_notice_only_a_pause, 8),
     script!(
         gateway::the_last_acknowledged_write_of_a_client_that_retries_stays,
         8
@@ -203,6 +202,16 @@ pub const SCRIPTS: &[Script] = &[
         gateway::a_node_that_returns_acknowledges_no_message_that_is_lost,
         4
     ),
+    script!(
+        gateway::requests_over_several_slots_are_serializable_while_slots_move,
+        24
+    ),
+    script!(gateway::a_failed_gateway_keeps_no_slot_reserved, 4),
+    script!(
+        gateway::a_write_that_waits_for_a_failed_node_holds_up_no_other_slot,
+        4
+    ),
+    script!(gateway::xread_begins_with_the_last_id_at_its_arrival, 2),
     script!(gateway::impatient_clients_never_read_an_old_value, 24),
     script!(
         gateway::a_pipeline_that_has_timed_out_undoes_no_later_write,

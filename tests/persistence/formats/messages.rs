@@ -23,7 +23,10 @@ use larder::cluster_rules::health::{Bottleneck, TimeoutAdvice};
 use larder::cluster_rules::id::{ClusterId, NodeId};
 use larder::cluster_rules::node_removal::{KeyCount, NodeMemory};
 use larder::cluster_rules::slot_table::{SlotTable, TableVersion};
-use larder::command::core::gateway_link::{LinkMessage, PROVISIONAL, RESERVED, Refusal};
+use larder::command::core::gateway_link::reservation::{take_write_age, write_age};
+use larder::command::core::gateway_link::{
+    LinkMessage, PROVISIONAL, RESERVED, Refusal, SCRIPT_READ,
+};
 use larder::command::scripting::function::shared::StoredLibrary;
 use larder::hub::overview::report::Report;
 use larder::hub::pubsub::forward::{ForwardQueues, Records};
@@ -313,10 +316,17 @@ fn the_protocol_of_gateway_links_is_frozen() {
         reply.take_into(&mut bytes);
         bytes
     });
-    replies.extend([PROVISIONAL.to_vec(), RESERVED.to_vec()]);
+    let mut aged = Reply::new(Proto::Resp2);
+    write_age(&mut aged, Duration::from_micros(7));
+    aged.take_into(replies.push_mut(Vec::new()));
+    replies.extend([PROVISIONAL, RESERVED, SCRIPT_READ].map(<[u8]>::to_vec));
     check_messages("link-reply", &replies, |bytes| match bytes {
         PROVISIONAL => Some("provisional".to_owned()),
         RESERVED => Some("reserved".to_owned()),
-        _ => meaning(&Refusal::decode(bytes)?),
+        SCRIPT_READ => Some("read by a script".to_owned()),
+        _ => match take_write_age(&mut bytes.to_vec()) {
+            Some(age) => Some(format!("written {age:?} ago")),
+            None => meaning(&Refusal::decode(bytes)?),
+        },
     });
 }

@@ -115,6 +115,10 @@ impl Deserializer<'static> for &mut Maker {
         visitor.visit_borrowed_str(self.next_letter())
     }
 
+    fn deserialize_bytes<V: Visitor<'static>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_borrowed_bytes(self.next_letter().as_bytes())
+    }
+
     fn deserialize_string<V: Visitor<'static>>(self, visitor: V) -> Result<V::Value, Error> {
         self.deserialize_str(visitor)
     }
@@ -194,7 +198,7 @@ impl Deserializer<'static> for &mut Maker {
 
     serde::forward_to_deserialize_any! {
         <V: Visitor<'static>>
-        i8 i16 char bytes byte_buf unit_struct tuple_struct identifier ignored_any
+        i8 i16 char byte_buf unit_struct tuple_struct identifier ignored_any
     }
 }
 

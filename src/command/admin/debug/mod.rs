@@ -50,12 +50,14 @@ const SCAN_BATCH: usize = 256;
 
 const SUBCOMMANDS: &[Spec] = &[
     row("sleep", sleep)
+        .gateway(GatewayRule::Connection)
         .arity(3)
         .summary("Blocks the worker thread of the connection for a number of seconds.")
         .args(&[Arg::double("seconds")])
         .reply(Schema::Ok)
         .finish(),
     row("advance-clock", advance_clock)
+        .gateway(GatewayRule::OneNode)
         .arity(3)
         .summary("Stops the clock by which keys expire, and moves it forward.")
         .args(&[Arg::integer("milliseconds")])
@@ -69,24 +71,28 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Simple)
         .finish(),
     row("set-active-expire", set_active_expire)
+        .gateway(GatewayRule::OneNode)
         .arity(3)
         .summary("Enables or disables the active expiration of keys.")
         .args(&[Arg::integer("on")])
         .reply(Schema::Ok)
         .finish(),
     row("pause-cron", pause_cron)
+        .gateway(GatewayRule::OneNode)
         .arity(3)
         .summary("Pauses or resumes periodic background work.")
         .args(&[Arg::integer("on")])
         .reply(Schema::Ok)
         .finish(),
     row("stringmatch-len", match_length)
+        .gateway(GatewayRule::Shared)
         .arity(4)
         .summary("Matches a pattern against a text of the given number of letters A.")
         .args(&[Arg::integer("length"), Arg::pattern("pattern")])
         .reply(Schema::Boolean)
         .finish(),
     row("populate", populate)
+        .gateway(GatewayRule::OneNode)
         .arity(-3)
         .summary("Creates a number of keys with short values. Existing keys stay unchanged.")
         .args(&[
@@ -119,24 +125,28 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Ok)
         .finish(),
     row("error", error)
+        .gateway(GatewayRule::Shared)
         .arity(3)
         .summary("Returns the given error.")
         .args(&[Arg::string("message")])
         .reply(Schema::Nothing)
         .finish(),
     row("log", log)
+        .gateway(GatewayRule::OneNode)
         .arity(3)
         .summary("Writes a line to the server's log.")
         .args(&[Arg::string("message")])
         .reply(Schema::Ok)
         .finish(),
     row("protocol", protocol)
+        .gateway(GatewayRule::Shared)
         .arity(3)
         .summary("Returns a sample of a reply type.")
         .args(&[Arg::string("type")])
         .reply(Schema::Any)
         .finish(),
     row("set-disable-deny-scripts", set_disable_deny_scripts)
+        .gateway(GatewayRule::OneNode)
         .arity(3)
         .summary("Sets whether scripts may run commands that are otherwise forbidden to them.")
         .args(&[Arg::integer("on")])

@@ -11,7 +11,7 @@ use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{
     ADMIN, ALLOW_BUSY, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE,
 };
-use crate::core::spec::handling::SentinelRule;
+use crate::core::spec::handling::{GatewayRule, SentinelRule};
 use crate::core::spec::{CommandGroup, Spec, SpecBuilder, category};
 use larder_base::num::parse_i64;
 use larder_hub::clients::flag;
@@ -32,6 +32,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     replica_of("replicaof", "5.0.0").finish(),
     replica_of("slaveof", "1.0.0").deprecated("5.0.0", "`REPLICAOF`").finish(),
     Spec::new("role", role)
+        .gateway(GatewayRule::Shared)
         .arity(1)
         .flags(NOSCRIPT | LOADING | STALE | FAST)
         .categories(category::ADMIN | category::DANGEROUS)
@@ -53,6 +54,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .finish(),
     synchronize("sync", "1.0.0").arity(1).finish(),
     Spec::new("replconf", replconf)
+        .gateway(GatewayRule::Connection)
         .arity(-1)
         .flags(ADMIN | NOSCRIPT | LOADING | STALE | ALLOW_BUSY)
         .group(CommandGroup::Server)
@@ -75,6 +77,7 @@ const REPLICA_ARGS: &[Arg] = &[Arg::one_of(
 
 const fn replica_of(name: &'static str, since: &'static str) -> SpecBuilder {
     Spec::new(name, replicaof)
+        .gateway(GatewayRule::Shared)
         .arity(3)
         .flags(ADMIN | NOSCRIPT | STALE | NO_ASYNC_LOADING)
         .group(CommandGroup::Server)
@@ -87,6 +90,7 @@ const fn replica_of(name: &'static str, since: &'static str) -> SpecBuilder {
 
 const fn synchronize(name: &'static str, since: &'static str) -> SpecBuilder {
     Spec::new(name, sync)
+        .gateway(GatewayRule::Shared)
         .flags(ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI)
         .group(CommandGroup::Server)
         .since(since)

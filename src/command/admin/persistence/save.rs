@@ -3,7 +3,7 @@
 use crate::core::context::Cx;
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
-use crate::core::spec::handling::GatewayRule;
+use crate::core::spec::handling::{GatewayRule, NodeMerge, ReportMerge};
 use crate::core::spec::{CommandGroup, Spec, category};
 use crate::core::wait::Progress;
 use larder_base::wait::Wait;
@@ -37,6 +37,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .reply(Schema::Simple)
         .finish(),
     Spec::new("lastsave", lastsave)
+        .gateway(GatewayRule::AllNodes(NodeMerge::Report(ReportMerge::Earliest)))
         .arity(1)
         .flags(LOADING | STALE | FAST)
         .categories(category::ADMIN | category::DANGEROUS)

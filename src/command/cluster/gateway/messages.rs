@@ -1,23 +1,32 @@
 //! Applies the [messages](LinkMessage) that a gateway sends over its link.
 
+use super::reservations;
 use crate::admin::tracking;
+use crate::core::context::WorkerLocal;
 use crate::core::cover::parse_ranges;
 use crate::core::gateway_link::LinkMessage;
-use crate::core::session::{Origin, Session};
-use larder_hub::Hub;
+use crate::core::session::{Closing, Origin, Session};
+use crate::dispatch::route::{self, AdmitError};
+use crate::dispatch::run::CommandOutcome;
+use larder_base::wait::RetryReason;
 use larder_hub::security::user::user_id;
 use larder_resp::args::Args;
 use larder_resp::reply::Reply;
 
-/// Applies and answers a request if it is a message on a link. Returns false for any other request.
+/// Applies and answers a request if it is a message on a link. Returns `None` for any other
+/// request.
 #[inline]
-pub fn handle_message(hub: &Hub, session: &mut Session, reply: &mut Reply, args: Args<'_>) -> bool {
+pub fn handle_message(
+    worker: &mut WorkerLocal,
+    session: &mut Session,
+    reply: &mut Reply,
+    args: Args<'_>,
+) -> Option<CommandOutcome> {
     let Origin::Link(link) = &mut session.origin else {
-        return false;
+        return None;
     };
-    let Some(message) = LinkMessage::decode(args) else {
-        return false;
-    };
+    let message = LinkMessage::decode(args)?;
+    let hub = &worker.hub;
 
     match message {
         LinkMessage::Open { node } => {
@@ -46,15 +55,39 @@ pub fn handle_message(hub: &Hub, session: &mut Session, reply: &mut Reply, args:
             });
         }
         LinkMessage::Client(client) => link.client = Some(client),
-        LinkMessage::Clocks(clocks) => link.clocks = clocks,
+        LinkMessage::Clocks(clocks) => link.clocks = Some(clocks),
         LinkMessage::Take => {
-            match link.reservation.take() {
-                Some(reservation) => reply.relay_owned(reservation.reply),
+            match link.popped.take() {
+                Some(popped) => reply.relay_owned(popped.reply),
                 None => reply.null_array(),
             }
-            return true;
+            return Some(CommandOutcome::Done);
         }
-        LinkMessage::TrackFor(id) => tracking::track_next_for(hub, session, id),
+        LinkMessage::Reserve(request) => {
+            match reservations::reserve(worker, session, request) {
+                Ok(is_granted) => reply.integer(is_granted.into()),
+                Err(AdmitError::Wait(wait)) => {
+                    return Some(CommandOutcome::Retry(RetryReason::Wait(wait)));
+                }
+                Err(AdmitError::Rejected(error)) => {
+                    route::write_error(&worker.hub, session, reply, &error);
+                }
+                Err(AdmitError::Remote(_)) => unreachable!("a link forwards nothing"),
+            }
+            session.end_request();
+            return Some(CommandOutcome::Done);
+        }
+        LinkMessage::Enter { id, stage, writes } => {
+            // The parts that follow must not run without their reservation.
+            if !reservations::enter(link, id, stage, writes) {
+                session.closing = Some(Closing::AfterReply);
+            }
+        }
+        LinkMessage::Leave => reservations::leave(link),
+        LinkMessage::Release(id) => drop(link.reservations.remove(&id)),
+        LinkMessage::TrackFor { feed, client } => {
+            tracking::track_next_for(hub, session, feed, client);
+        }
         LinkMessage::Cover(ranges) => {
             // A command with invalid ranges covers no slot, which the gateway reports.
             link.slots_to_cover =
@@ -63,5 +96,5 @@ pub fn handle_message(hub: &Hub, session: &mut Session, reply: &mut Reply, args:
     }
 
     reply.ok();
-    true
+    Some(CommandOutcome::Done)
 }

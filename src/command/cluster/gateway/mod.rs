@@ -5,15 +5,15 @@
 //! - `hold` decides how long a command waits if no node can execute it.
 //! - `parts` has the destinations and the arguments of a request's parts.
 //! - `messages` applies the gateway's control information at the other end of a link.
+//! - `reservations` keeps other clients out of the slots of a request that has several.
 //!
-//! Split commands are not atomic across nodes. Commands without a merge rule need keys of a single
-//! slot.
+//! Commands without a merge rule need keys of a single slot.
 //!
 //! The whole databases have one slot each, so their commands run whole on one node.
 //!
 //! Subscriptions, also those to shard channels, belong to the node that the client is connected to.
 //! Every gateway node receives all published messages. PUBSUB combines the subscriptions of all
-//! nodes, and a pattern counts once per node.
+//! nodes.
 //!
 //! A request without a key, and one that publishes, first waits for the forwarded writes of its
 //! connection. A blocking command first waits until all forwarded commands have replied. If its
@@ -22,6 +22,7 @@
 mod hold;
 mod messages;
 mod parts;
+mod reservations;
 
 pub use crate::cluster::gateway::hold::Hold;
 pub(crate) use crate::cluster::gateway::hold::hold_for_this_node;
@@ -29,6 +30,7 @@ pub use crate::cluster::gateway::messages::handle_message;
 pub use crate::cluster::gateway::parts::{PartTarget, SplitArgs};
 pub use crate::dispatch::route::may_have_effects;
 
+use crate::agreed;
 use crate::core::context::WorkerLocal;
 use crate::core::registry::Command;
 use crate::core::session::Session;
@@ -68,6 +70,7 @@ pub(crate) fn admit(
     match command.spec.gateway {
         GatewayRule::Select => return admit_select(worker, session, args),
         GatewayRule::Rejected => return Err(Error::err(covers_one_node(&command.full_name)).into()),
+        GatewayRule::OneNode => return Err(concerns_one_node(worker, command).into()),
         _ => {}
     }
 
@@ -189,6 +192,22 @@ pub(crate) fn covers_one_node(name: &str) -> String {
     )
 }
 
+/// The error for a command about one process.
+#[cold]
+fn concerns_one_node(worker: &WorkerLocal, command: &Command) -> Error {
+    let name = command.full_name.replace('|', " ").to_ascii_uppercase();
+    let view = worker.hub.cluster.router.view();
+    let example = view.table.member(view.node_id).map(|own| {
+        let address = &own.client_address;
+        format!(", such as {}:{}", address.host, address.port)
+    });
+    Error::err(format_args!(
+        "{name} is not allowed through the gateway: it concerns one node. Send it to the port of \
+         that node{}",
+        example.unwrap_or_default()
+    ))
+}
+
 /// Rejects a command after MULTI if it needs keys of several slots together, before any part can
 /// run.
 fn check_keys(
@@ -224,6 +243,12 @@ fn concerns_all_nodes(command: &Command, args: Args<'_>) -> bool {
         GatewayRule::AllNodes(NodeMerge::Keyspace) => {
             args.len() == 2 && args[1].eq_ignore_ascii_case(b"keyspace")
         }
+        // One node changes the agreed parameters for all.
+        GatewayRule::AllNodes(NodeMerge::Settings) => !args
+            .from_index(2)
+            .iter()
+            .step_by(2)
+            .all(agreed::is_parameter),
         GatewayRule::AllNodes(_)
         | GatewayRule::AllSlots(_)
         | GatewayRule::AllDatabases

@@ -7,16 +7,24 @@
 //! - A [`Refusal`] is a reply of the RESP3 type "blob error", which no command and no script
 //!   produces. An ordinary error is data, whatever its text.
 //! - A [provisional](PROVISIONAL) reply is wrapped in a push message, with which no command and no
-//!   script replies.
+//!   script replies. So is one that has the [age of a write](reservation::write_age).
+
+pub mod reservation;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::core::gateway_link::reservation::{ActiveReservation, ReservationStage, ReserveRequest};
 use crate::core::replicated_writes::ReplicatedWrites;
 use larder_base::slot::Slot;
 use larder_cluster_rules::id::NodeId;
 use larder_cluster_rules::slot_set::SlotSet;
 use larder_hub::Hub;
+use larder_hub::clients::Client;
 use larder_hub::cluster::fencing::Fence;
+use larder_hub::cluster::reservations::SlotReservation;
 use larder_resp::args::{Args, OwnedArgs};
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
@@ -25,6 +33,10 @@ use larder_resp::reply::Reply;
 const MESSAGE_NAME: &[u8] = b"@link";
 /// First byte of a [`Refusal`].
 const REFUSAL_TYPE: u8 = b'!';
+
+/// First element of the push message with which a feed learns that a script has read a key. The
+/// id of the gateway's client, the database and the key follow.
+pub const SCRIPT_READ: &[u8] = b"read";
 
 /// Start of the reply to a read whose client should wait for a fill. The ordinary reply follows,
 /// and holds if the gateway does not wait.
@@ -69,7 +81,7 @@ impl ClockReadings {
     }
 }
 
-/// Control information from the gateway. The reply is OK, except for `Take`.
+/// Control information from the gateway. The reply is OK, except for `Take` and `Reserve`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkMessage<'a> {
     /// Many clients share the link, so no request may block it.
@@ -85,20 +97,37 @@ pub enum LinkMessage<'a> {
         /// The user lacks some permissions, so the commands of its scripts must be checked.
         is_restricted: bool,
     },
-    /// The client of the next request caches its keys. The connection with this id receives their
-    /// invalidations.
-    TrackFor(u64),
+    /// The `client` of the next request caches its keys. The connection `feed` receives their
+    /// invalidations. On a link to the gateway's own node, the two ids are the same.
+    TrackFor {
+        feed: u64,
+        client: u64,
+    },
     /// Limits the next command that [covers slots](crate::core::cover) to these ranges; `None` ends
     /// that.
     Cover(Option<&'a str>),
     /// Names the client of the next requests, which may get provisional replies.
     Client(LinkClient),
-    /// The times in the next RESTORE are those of another node; `None` ends that.
-    Clocks(Option<ClockReadings>),
+    /// Until `Leave`, the times in a RESTORE are those of another node.
+    Clocks(ClockReadings),
     /// The first message: names the gateway's node. Its reply shows that a worker serves the link.
-    Open { node: NodeId },
+    Open {
+        node: NodeId,
+    },
     /// Asks for the reply of the link's [`ReservedElements`].
     Take,
+    /// Reserves slots for this link. The reply is 1, or 0 if the request would have to wait.
+    #[serde(borrow)]
+    Reserve(ReserveRequest<'a>),
+    /// The requests until `Leave` belong to this reservation.
+    Enter {
+        id: u64,
+        stage: ReservationStage,
+        writes: bool,
+    },
+    Leave,
+    /// Ends a reservation, if the link has it.
+    Release(u64),
 }
 
 impl<'a> LinkMessage<'a> {
@@ -128,7 +157,8 @@ pub enum Refusal {
     Moved(NodeId),
     ClusterDown,
     SlotNotServed,
-    /// A script holds the slot. The request may wait for its end, but not on a shared link.
+    /// A script or a reservation holds the slot. The request may wait for its end, but not on a
+    /// shared link.
     SlotBusy,
     /// The node lacks the script of an EVALSHA.
     NoScript,
@@ -196,6 +226,14 @@ pub struct ReservedElements {
     pub fence: Fence,
 }
 
+/// A client of another node's gateway that caches keys.
+#[derive(Debug)]
+pub struct RemoteReader {
+    pub feed: Arc<Client>,
+    /// Its id at the gateway's node.
+    pub client: u64,
+}
+
 /// State of a link at the node that executes its requests. The gateway has checked their
 /// permissions, except for the commands within scripts.
 ///
@@ -204,7 +242,7 @@ pub struct ReservedElements {
 #[derive(Debug, Default)]
 pub struct LinkSession {
     refused_slots: Option<Box<SlotSet>>,
-    /// A script was the reason for a refusal.
+    /// A script or a reservation was the reason for a refusal.
     is_busy: bool,
     /// See [`LinkMessage::Share`].
     pub is_shared: bool,
@@ -222,7 +260,13 @@ pub struct LinkSession {
     pub clocks: Option<ClockReadings>,
     /// The first bytes of the id in [`LinkMessage::Open`]; 0 if that names this node.
     pub gateway_node: u64,
-    pub reservation: Option<Box<ReservedElements>>,
+    pub popped: Option<Box<ReservedElements>>,
+    /// The slots that the gateway has reserved, by its number of the request.
+    pub reservations: BTreeMap<u64, SlotReservation>,
+    /// See [`LinkMessage::Enter`]. It is missing in `reservations` meanwhile.
+    pub active_reservation: Option<Box<ActiveReservation>>,
+    /// See [`LinkMessage::TrackFor`].
+    pub reader: Option<RemoteReader>,
     /// The writes for which the present WAIT waits.
     pub awaited_writes: Option<Box<ReplicatedWrites>>,
 }
@@ -233,8 +277,8 @@ impl LinkSession {
         self.refused_slots.get_or_insert_default().insert(slot);
     }
 
-    /// Records a request refused because of a script, and returns its error. `slot` is `None` if it
-    /// is unknown.
+    /// Records a request refused because of a script or a reservation, and returns its error.
+    /// `slot` is `None` if it is unknown.
     pub(crate) fn record_busy(&mut self, slot: Option<Slot>) -> Error {
         if let Some(slot) = slot {
             self.record_refusal(slot);
@@ -250,11 +294,17 @@ impl LinkSession {
             .refused_slots
             .as_ref()
             .is_some_and(|slots| slots.contains(slot));
-        is_refused.then_some(if self.is_busy {
+        // The parts of a reservation follow no other request of their slots.
+        (is_refused && self.active_reservation.is_none()).then_some(if self.is_busy {
             Error::SlotBusy
         } else {
             Error::SlotNotServed
         })
+    }
+
+    /// Whether the gateway has yet to finish something that would be undone if the link closed.
+    pub fn is_in_use(&self) -> bool {
+        self.popped.is_some() || !self.reservations.is_empty() || self.active_reservation.is_some()
     }
 
     /// Forgets the refusals, because the gateway has read them.

@@ -59,7 +59,7 @@ impl SpecBuilder {
                 reply: None,
                 subcommands,
                 multi: MultiRule::Queue,
-                gateway: GatewayRule::ThisNode,
+                gateway: GatewayRule::Shared,
                 acks: AckRule::Held,
                 is_idempotent: |_| false,
                 overwrites: false,
@@ -453,24 +453,17 @@ const fn gateway_rule(row: &Spec, given: Option<GatewayRule>) -> GatewayRule {
         return rule;
     }
     if row.handler.is_none() {
-        return GatewayRule::ThisNode;
+        return GatewayRule::Shared;
     }
-    if row.has_routing_args() {
-        assert!(
-            !contains(row.tips, "request_policy:multi_shard"),
-            "a command on keys of several slots needs .gateway(…)"
-        );
-        return GatewayRule::SlotOwner;
-    }
-    let is_local = matches!(
-        row.group,
-        CommandGroup::Connection | CommandGroup::Server | CommandGroup::Cluster
+    assert!(
+        row.has_routing_args(),
+        "a command without keys needs .gateway(…)"
     );
     assert!(
-        is_local && row.flags & (READONLY | WRITE) == 0,
-        "a command on data or subscriptions without keys needs .gateway(…)"
+        !contains(row.tips, "request_policy:multi_shard"),
+        "a command on keys of several slots needs .gateway(…)"
     );
-    GatewayRule::ThisNode
+    GatewayRule::SlotOwner
 }
 
 /// Panics if an attribute that other modules rely on is missing.

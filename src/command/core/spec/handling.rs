@@ -37,9 +37,11 @@ pub enum GatewayRule {
     WholeCluster,
     /// All nodes, or one after the other for a scan.
     AllNodes(NodeMerge),
-    /// The node that the client is connected to. Not allowed in a transaction, which may run
-    /// elsewhere.
-    ThisNode,
+    /// The connected node, because the command is about the client's own connection. Not allowed in
+    /// a transaction, which may run elsewhere.
+    Connection,
+    /// As `Connection`, because the command concerns what all nodes share, or all refuse it.
+    Shared,
     /// Any node, because effect and reply are the same everywhere and the connection keeps no
     /// state.
     AnyNode,
@@ -48,6 +50,8 @@ pub enum GatewayRule {
     Select,
     /// No node. The command covers the keys of one node, which the client would take for all keys.
     Rejected,
+    /// No node. The command describes or changes one process, so its client must name the node.
+    OneNode,
 }
 
 /// Effect of a command that gives the value of its first key to the second one.
@@ -88,9 +92,14 @@ pub enum CoverMerge {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeMerge {
     AllOk,
+    /// CONFIG SET: as `AllOk`. The agreed settings need only the connected node.
+    Settings,
     /// One OK suffices.
     AnyOk,
     Sum,
+    /// CLIENT KILL: as `Sum`, or as `AnyOk` for the form with one address.
+    Kills,
+    Report(ReportMerge),
     /// Concatenated arrays without duplicates.
     Union,
     /// Sums for equal names.
@@ -106,6 +115,27 @@ pub enum NodeMerge {
     Scan,
     /// The smallest number of replicas among the nodes with slots.
     FewestReplicas,
+}
+
+/// Rule that merges the reports of all nodes into that of one server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReportMerge {
+    /// The texts, one after the other.
+    Lines,
+    /// The smallest of the times.
+    Earliest,
+    /// FUNCTION STATS: the nodes differ only in whether they run a function.
+    Longest,
+    /// SLOWLOG GET and ACL LOG: the newest entries.
+    Log,
+    /// LATENCY LATEST.
+    LatestSpikes,
+    /// LATENCY HISTORY.
+    SpikeHistory,
+    /// LATENCY HISTOGRAM.
+    Histograms,
+    /// PREFIX STATS.
+    Prefixes,
 }
 
 /// Whether the reply of a write waits until all in-sync replicas have the write, with

@@ -199,7 +199,8 @@ pub struct Spec {
     pub gateway: GatewayRule,
     pub acks: AckRule,
     /// Whether a request of this write leaves the same data if it runs twice, and has no condition
-    /// whose outcome the client needs. The gateway repeats such a request after a failover.
+    /// whose outcome the client needs. Such a request need not wait for a silent replica before it
+    /// runs, although its client may time out and retry.
     pub is_idempotent: fn(Args<'_>) -> bool,
     /// Whether it stores whole strings, as SET does.
     pub overwrites: bool,

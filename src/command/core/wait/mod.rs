@@ -15,6 +15,7 @@ use larder_cluster_rules::slot_table::TableVersion;
 use larder_hub::cache::purge::Purge;
 use larder_hub::clients::Client;
 use larder_hub::cluster::AdminOutcome;
+use larder_hub::cluster::reservations::SlotReservation;
 use larder_store::index::scan::BucketCursor;
 
 /// The state of a request that has not ended with its first attempt.
@@ -29,6 +30,8 @@ pub struct WaitingRequest {
     /// fails if it needs that memory again.
     pub lacks_reply_memory: bool,
     pub queue_place: Option<QueuePlace>,
+    /// Its place behind the requests that have reserved its slots.
+    pub(crate) reservation: Option<SlotReservation>,
 }
 
 /// What a blocking command keeps while it is outside the queues of its keys.

@@ -11,6 +11,7 @@ use crate::core::spec::key_spec::{ACCESS, INSERT, KeySpec, OW, RO, UPDATE};
 use crate::data::string::set_options::{SetCondition, SetOptions};
 use crate::data::string::write::{SET_EXPIRATION, set_key};
 use crate::data::string::{read_and_write, string_row};
+use crate::dispatch::locks::reserved_slots;
 use larder_base::num::parse_i64;
 use larder_resp::args::Args;
 use larder_resp::error::Error;
@@ -81,6 +82,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
 const PAIRS: Arg = Arg::block("data", &[Arg::key("key", 0), Arg::string("value")]).multiple();
 
 fn mget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    reserved_slots::report_recent_write(cx);
     if cx.data.rules.is_some() {
         return guard::mget(cx, args.from_index(1));
     }

@@ -12,11 +12,11 @@ use crate::core::session::Session;
 use crate::core::spec::CommandGroup;
 use crate::core::spec::flags::{ALLOW_BUSY, DENYOOM, NO_MULTI};
 use crate::data::{growth, string};
+use crate::dispatch::eviction::evict;
 use crate::dispatch::path::Path;
 use crate::dispatch::route::{self, AdmitError};
 use crate::dispatch::{acks, missing_database, restrictions};
 use larder_base::slot::Slot;
-use larder_base::wait::Wait;
 use larder_cache_policy::memory_budget::{Budget, SMALL_WRITE_BYTES};
 use larder_hub::Hub;
 use larder_resp::args::Args;
@@ -188,54 +188,6 @@ fn is_on_other_node(hub: &Hub, db: usize) -> bool {
         .map_of(db)
         .database_slot()
         .is_some_and(|slot| !hub.cluster.router.serves(slot))
-}
-
-/// Evicts keys until a command can add `wanted_bytes`. It may have to wait for a dictionary
-/// instead, or for the evictions of other nodes.
-#[inline(never)]
-fn evict(
-    worker: &mut WorkerLocal,
-    db: usize,
-    command: &Command,
-    args: Args<'_>,
-    wanted_bytes: usize,
-) -> Result<(), AdmitError> {
-    let keyspace = &worker.hub.keyspace;
-    if keyspace.awaits_training(wanted_bytes) || keyspace.awaits_older_victims() {
-        return Err(AdmitError::Wait(Wait::Memory));
-    }
-
-    let shard = match command.spec.single_key {
-        0 => keyspace.map_of(db).any_shard(worker.state.now_ms),
-        at => keyspace.map_of(db).key(&args[at]).shard,
-    };
-
-    // The clock is read only if the latency monitor is on.
-    let threshold_ms = worker.state.config().latency_monitor_threshold;
-    let began_ns = (threshold_ms != 0).then(|| worker.state.clock.mono_ns());
-    let reclaimer = keyspace.reclaimer(shard);
-    let outcome = if command.spec.may_overdraw {
-        reclaimer.before_restore(wanted_bytes)
-    } else {
-        reclaimer.before_write(wanted_bytes)
-    };
-    if let Some(began_ns) = began_ns {
-        let took_ns = worker.state.clock.mono_ns().saturating_sub(began_ns);
-        worker.hub.stats.latency.record(
-            "eviction-cycle",
-            threshold_ms,
-            took_ns,
-            worker.state.unix_time(),
-        );
-    }
-
-    // A sweep that has freed nothing shows that the dictionary does not suit the latest values.
-    if outcome.is_err()
-        && (keyspace.awaits_training(wanted_bytes) || keyspace.awaits_training_before_refusal())
-    {
-        return Err(AdmitError::Wait(Wait::Memory));
-    }
-    outcome.map_err(|_| Error::OutOfMemory.into())
 }
 
 /// While a script exceeds its time limit, rejects commands without keys, so that operators notice

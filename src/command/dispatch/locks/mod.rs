@@ -7,6 +7,7 @@
 //! The locks are exclusive, except for [`hot_reads`].
 
 pub(crate) mod hot_reads;
+pub(crate) mod reserved_slots;
 
 use crate::core::context::Cx;
 use crate::core::database::Data;
@@ -267,8 +268,8 @@ pub(crate) fn record_effects(
     acks::record(cx, command, args, result);
 }
 
-/// Checks, under the locks, that this node still serves the slot and that no script has reserved
-/// the shards.
+/// Checks, under the locks, that this node still serves the slot, that no gateway has reserved it,
+/// and that no script has reserved the shards.
 ///
 /// `changes_all` is true if the command, or one in a transaction, [changes all
 /// keys](route::changes_all_keys). Such a command waits while slots change owners.
@@ -286,7 +287,7 @@ pub(crate) fn recheck_ownership(cx: &mut Cx<'_>, changes_all: bool) -> Result<()
             cx.data.unlock();
             route::retry_or_reject(cx.hub, cx.session)
         }
-        Some(slot) if cx.hub.cluster.router.serves(slot) => return Ok(()),
+        Some(slot) if cx.hub.cluster.router.serves(slot) => return reserved_slots::check(cx, slot),
         Some(slot) if route::reads_replica(cx.hub, cx.session, cx.command, slot) => {
             cx.data.keeps_expired = true;
             return Ok(());

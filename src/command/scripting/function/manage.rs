@@ -4,7 +4,7 @@ use crate::admin::introspect::help_row;
 use crate::core::context::{Cx, WorkerState};
 use crate::core::spec::arg::Arg;
 use crate::core::spec::flags::{ALLOW_BUSY, DENYOOM, Flags, NOSCRIPT, WRITE};
-use crate::core::spec::handling::{GatewayRule, NodeMerge};
+use crate::core::spec::handling::{GatewayRule, NodeMerge, ReportMerge};
 use crate::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::scripting::function::interpreter_cache::FunctionCache;
 use crate::scripting::function::{dump, inspect, shared};
@@ -70,6 +70,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Array(&Schema::Map(&Schema::Bulk, &Schema::Any)))
         .finish(),
     row("stats", inspect::stats, 2, ALLOW_BUSY)
+        .gateway(GatewayRule::AllNodes(NodeMerge::Report(ReportMerge::Longest)))
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .complexity("O(1).")
         .summary("Returns information about the running function and the number of libraries and functions.")
@@ -105,7 +106,7 @@ const fn row(name: &'static str, handler: Handler, arity: i32, flags: Flags) -> 
     Spec::new(name, handler)
         .arity(arity)
         .flags(flags | NOSCRIPT)
-        .gateway(GatewayRule::ThisNode)
+        .gateway(GatewayRule::Shared)
         .group(CommandGroup::Scripting)
         .since("7.0.0")
 }

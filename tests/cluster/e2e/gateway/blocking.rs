@@ -2,6 +2,7 @@
 
 use super::{CROSSSLOT, ONE_WORKER, connect, key_of, list, start};
 use std::time::{Duration, Instant};
+use std::{iter, thread};
 use support::client::{Client, encode};
 use support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
 use support::frame::Frame;
@@ -214,6 +215,52 @@ fn no_element_is_popped_for_a_disconnected_client() {
         client.expect(&format!(r#"["{key}", "1"]"#));
         other.check(&format!("LRANGE {key} 0 -1"), r#"["2"]"#);
     }
+}
+
+#[test]
+fn a_client_that_has_closed_its_sending_side_gets_what_it_pops() {
+    let cluster = start(&[]);
+    let key = key_of(&cluster, 1);
+    let mut other = connect(&cluster, 1);
+    for job in 0..20 {
+        other.check(&format!("RPUSH {key} {job}"), "1");
+        let mut client = connect(&cluster, 0);
+        client.send_line(&format!("BLPOP {key} 0"));
+        client.shutdown_write();
+        client.expect(&format!(r#"["{key}", "{job}"]"#));
+    }
+}
+
+#[test]
+fn a_stop_delivers_what_blocking_commands_have_popped() {
+    const JOBS: usize = 200_000;
+    let mut cluster = start(&["--cluster-drain-timeout", "0"]);
+    let key = key_of(&cluster, 1);
+    let mut other = connect(&cluster, 1);
+    other.cmd(&[vec!["RPUSH", &key], vec!["job"; JOBS]].concat());
+    let mut left = || other.line(&format!("LLEN {key}")).integer() as usize;
+
+    let pop = encode(&["BLPOP", &key, "1"]);
+    let delivered: usize = thread::scope(|scope| {
+        let workers = [0; 16].map(|node| {
+            let mut worker = connect(&cluster, node);
+            let pop = &pop;
+            scope.spawn(move || {
+                let next_job = || {
+                    worker.try_send_raw(pop).ok()?;
+                    worker.reply_or_close()
+                };
+                let jobs = iter::from_fn(next_job);
+                jobs.filter(|reply| matches!(reply, Frame::Array(_)))
+                    .count()
+            })
+        });
+        cluster.wait("the workers pop", || left() < JOBS - 1000);
+        assert_eq!(cluster.stop(0), Some(0));
+        let counts = workers.map(|worker| worker.join().expect("no panic"));
+        counts.iter().sum()
+    });
+    assert_eq!(delivered + left(), JOBS);
 }
 
 #[test]

@@ -76,6 +76,31 @@ fn every_mode_reports_changes_on_all_nodes() {
 }
 
 #[test]
+fn keys_that_a_script_reads_without_declaring_them_are_tracked() {
+    let cluster = start(&[]);
+    let mut writer = connect(&cluster, 1);
+    writer.check("SELECT 1", "OK");
+    for number in 0..3 {
+        let mut client = connect(&cluster, number).hello3();
+        client.check_all("SELECT 1 => OK\nCLIENT TRACKING ON => OK");
+        // The first client that caches is told to drop all keys.
+        client.line("GET first");
+        writer.check("SET first 1", "OK");
+        wait_for_change(&cluster, &mut client, "first");
+
+        for command in ["EVAL", "EVAL_RO"] {
+            writer.check("SET hidden old", "OK");
+            let script = "return redis.call('GET', 'hidden')";
+            assert_eq!(client.cmd(&[command, script, "0"]).text(), "old");
+            client.pushes.clear();
+            writer.check("SET hidden new", "OK");
+            let heard = wait_for_change(&cluster, &mut client, "hidden");
+            assert_eq!(heard, ["hidden"], "{command} at node {number}");
+        }
+    }
+}
+
+#[test]
 fn a_clients_own_write_is_invalidated_before_its_next_reply() {
     let cluster = start(&[]);
     let tag = key_of(&cluster, 1);

@@ -13,6 +13,7 @@ mod field_expiry;
 mod fills;
 mod freezes;
 mod full_cache;
+mod isolation;
 mod keyless;
 mod limits;
 mod order;
@@ -24,6 +25,7 @@ mod totals;
 mod transactions;
 mod transfer;
 mod wait;
+mod whole_cluster;
 
 use larder::base::slot::slot_of;
 use std::collections::HashSet;

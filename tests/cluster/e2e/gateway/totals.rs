@@ -98,9 +98,9 @@ fn each_gateway_shows_the_totals_of_the_cluster() {
 
     let mut other = connect(&cluster, 1);
     other.check("MGET none0 none1 none2 none3", "[nil, nil, nil, nil]");
-    cluster.wait("the reset concerns only its own gateway", || {
+    cluster.wait("the reset concerns all gateways", || {
         field(&mut client, "keyspace_misses") == Some(4)
-            && field(&mut other, "keyspace_misses") == Some(34)
+            && field(&mut other, "keyspace_misses") == Some(4)
     });
 
     cluster.connect(2).check("CONFIG SET maxmemory 0", "OK");

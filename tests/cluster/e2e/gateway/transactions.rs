@@ -55,6 +55,7 @@ fn transactions_are_split_by_slot() {
     cluster
         .connect(0)
         .check("CONFIG SET cluster-write-acks none", "OK");
+    client.line(&format!("DEL {a} {c}"));
     let mut full = cluster.connect(1);
     full.check_all("CONFIG SET maxmemory-policy noeviction => OK\nCONFIG SET maxmemory 1 => OK");
     let reply = exec(
@@ -66,10 +67,10 @@ fn transactions_are_split_by_slot() {
         ],
     );
     assert!(
-        reply.starts_with("[OK, -ERR ") && reply.contains("OOM") && reply.contains("skipped"),
+        reply.starts_with("-EXECABORT ") && reply.contains("OOM"),
         "{reply}"
     );
-    client.check(&format!("EXISTS {c}"), "0");
+    client.check(&format!("EXISTS {a} {c}"), "0");
 }
 
 #[test]

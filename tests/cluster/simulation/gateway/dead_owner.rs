@@ -44,10 +44,10 @@ pub fn no_request_waits_for_a_process_that_has_lost_power(seed: u64) {
     scenario.world.hosts[scenario.victim].is_busy = false;
     scenario.restart();
     let began_ms = scenario.world.now_ms();
-    assert_eq!(scenario.reply(&mut writer), "OK");
+    assert_eq!(scenario.reply(&mut writer), CLOSED);
     scenario.check_at_survivor(
         &format!("GET {tag}page\nLPUSH {tag} job"),
-        &[r#""new""#, "1"],
+        &[r#""old""#, "1"],
     );
     assert_eq!(scenario.reply(&mut worker), format!(r#"["{tag}", "job"]"#));
     let took_ms = scenario.world.now_ms() - began_ms;
@@ -83,25 +83,19 @@ fn fail_in_flight(scenario: &mut Scenario, pipelines: &[(&str, &[&str])]) {
     }
 }
 
-pub fn idempotent_writes_are_repeated_in_order(seed: u64) {
+pub fn reads_are_repeated_in_order(seed: u64) {
     fail_in_flight(
         &mut Scenario::new(seed),
         &[
-            (
-                "SET @x 1\nDEL @x\nSET @x 2 EX 100\nGET @x",
-                &["OK", "1", "OK", r#""2""#],
-            ),
-            ("DEL @w\nGET @a\nUNLINK @b", &["0", r#""1""#, "1"]),
-            ("MSET @y 1 %y 2\nMGET @y %y", &["OK", r#"["1", "2"]"#]),
-            (
-                "EXPIRE @c 100\nPERSIST @c\nGETEX @c EX 100",
-                &["1", "1", r#""1""#],
-            ),
+            ("GET @a\nEXISTS @w\nSTRLEN @b", &[r#""1""#, "0", "1"]),
+            ("SET %y 2\nMGET @c %y", &["OK", r#"["1", "2"]"#]),
+            // The owner has granted no reservation, so nothing was written.
+            ("MSET @y 1 %z 2\nMGET @y %z", &["OK", r#"["1", "2"]"#]),
         ],
     );
 }
 
-pub fn other_writes_close_the_connection_after_the_earlier_replies(seed: u64) {
+pub fn writes_close_the_connection_after_the_earlier_replies(seed: u64) {
     let mut scenario = Scenario::new(seed);
     let [tag, other_tag] = scenario.tags_of(scenario.victim);
     fail_in_flight(
@@ -111,10 +105,12 @@ pub fn other_writes_close_the_connection_after_the_earlier_replies(seed: u64) {
             ("SET @lock me NX\nSET @later 1", &[CLOSED]),
             ("EXPIRE @a 100 NX", &[CLOSED]),
             ("MULTI\nSET @x 1\nEXEC", &["OK", "QUEUED", CLOSED]),
-            // A repeated read could see the write behind it, and a repeated SET could undo it.
-            ("DEL @w\nGET @b\nSET @b 2", &[CLOSED]),
-            ("GETEX @c\nDEL @c", &[CLOSED]),
+            // A second run could undo what another client has written, such as the next lock.
+            ("DEL @c", &[CLOSED]),
             ("SET @y 1\nINCR @y", &[CLOSED]),
+            ("GETEX @c EX 100", &[CLOSED]),
+            // A repeated read could see the write behind it.
+            ("DEL @w\nGET @b\nSET @b 2", &[CLOSED]),
             // The DEL may have run, but is dropped with the connection.
             (&format!("SET @z 1\nINCR {other_tag}\nDEL @z"), &[CLOSED]),
         ],
@@ -123,40 +119,28 @@ pub fn other_writes_close_the_connection_after_the_earlier_replies(seed: u64) {
     scenario.wait_for_return();
     let lines = format!("EXISTS {tag}n {tag}lock {tag}later {tag}x {tag}y {tag}z");
     scenario.check_at_survivor(&lines, &["0"]);
+    scenario.check_at_survivor(&format!("TTL {tag}c"), &["-1"]);
 }
 
-pub fn no_write_is_repeated_if_all_wait_for_replicas(seed: u64) {
+pub fn no_blocked_pop_is_repeated_if_all_writes_wait_for_replicas(seed: u64) {
     let mut scenario = Scenario::new(seed);
     scenario.check_at_survivor("CONFIG SET cluster-write-acks all", &["OK"]);
-    fail_in_flight(
-        &mut scenario,
-        &[
-            ("GET @a", &[r#""1""#]),
-            ("SET @x 1", &[CLOSED]),
-            ("DEL @b", &[CLOSED]),
-        ],
-    );
+    let queue = scenario.tag_of(scenario.victim);
+    let mut worker = scenario.connect(scenario.survivors[0]);
+    worker.send(&format!("BRPOP {queue} 0"));
+    scenario.world.pass(DELIVERY_MS);
+    scenario.fail();
+    assert_eq!(scenario.reply(&mut worker), CLOSED);
 }
 
-/// An error would say that the write has not run.
-pub fn a_lost_write_closes_the_connection_when_its_hold_ends(seed: u64) {
-    let mut scenario = Scenario {
-        kills: true,
-        ..Scenario::new(seed)
-    };
-    scenario.check_at_survivor("CONFIG SET gateway-hold-timeout 500", &["OK"]);
-    fail_in_flight(&mut scenario, &[("SET @x 1", &[CLOSED])]);
-}
-
-pub fn busy_cache_clients_notice_only_a_pause(seed: u64) {
+pub fn busy_readers_notice_only_a_pause(seed: u64) {
     let mut scenario = Scenario::new(seed);
     let tags = [0, 1, 2].map(|number| scenario.tag_of(number));
     let mut clients = Vec::new();
     for tag in &tags {
         scenario.check_at_survivor(&format!("HSET {tag}read field value"), &["1"]);
         for gateway in &scenario.survivors {
-            let lines =
-                format!("HGETALL {tag}read\nSET {tag}{gateway} 1\nDEL {tag}none {tag}other");
+            let lines = format!("HGETALL {tag}read\nTYPE {tag}read\nEXISTS {tag}none none");
             clients.push((scenario.connect(*gateway), lines, Vec::new()));
         }
     }
@@ -174,7 +158,7 @@ pub fn busy_cache_clients_notice_only_a_pause(seed: u64) {
             }
             if missing.is_empty() {
                 client.send(lines);
-                *missing = vec!["0", "OK", r#"["field", "value"]"#];
+                *missing = vec!["0", "hash", r#"["field", "value"]"#];
             }
         }
         scenario.world.step();
@@ -236,7 +220,7 @@ pub fn the_input_behind_a_held_request_is_dropped_when_its_client_leaves(seed: u
     for held in [
         "DBSIZE",
         "PURGE MATCH *purged",
-        "PUBSUB NUMPAT",
+        "PUBSUB CHANNELS",
         "RENAME @ other",
         "WATCH @",
     ] {

@@ -9,6 +9,7 @@
 //! - `delays`: a link is slow, or the owner is busy.
 //! - `all_frozen`: all machines stand still together.
 //! - `history`: the history checker for cache clients.
+//! - `isolation`: the history checker for requests over several slots.
 //! - `keyspace_events`: a subscriber gets the events of all nodes.
 //! - `pipelines`: clients with long pipelines and an exact model of their keys.
 //! - `random`: impatient clients under random faults.
@@ -20,6 +21,7 @@ mod dead_owner;
 mod dead_replica;
 mod delays;
 mod history;
+mod isolation;
 mod keyspace_events;
 mod no_lease;
 mod pipelines;
@@ -40,6 +42,7 @@ pub use dead_owner::*;
 pub use dead_replica::*;
 pub use delays::*;
 pub use history::*;
+pub use isolation::*;
 pub use keyspace_events::*;
 pub use no_lease::*;
 pub use pipelines::*;

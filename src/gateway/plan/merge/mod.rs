@@ -1,6 +1,8 @@
 //! Merges the replies of several nodes into one. Elements are copied as raw bytes, not decoded.
 //! With most rules the first error becomes the reply.
 
+mod reports;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write;
@@ -9,6 +11,7 @@ use super::transaction::{ReplySource, write_replies};
 use larder_base::num::parse_i64;
 use larder_base::rng::Rng;
 use larder_base::sort::ColdSort;
+use larder_command::core::spec::handling::ReportMerge;
 use larder_hub::stats::usage::HOT_KEYS_MAX;
 use larder_resp::error::Error;
 use larder_resp::reply::Reply;
@@ -43,6 +46,11 @@ pub(crate) enum MergeRule {
     HotKeys,
     /// Adds the numbers of each database, of replies to `INFO keyspace`.
     Keyspace,
+    /// Combines reports about the nodes. `count` is the number that the request has first.
+    Report {
+        report: ReportMerge,
+        count: Option<i64>,
+    },
     /// Picks one of the keys, weighted by the key count before it.
     RandomKey,
     /// Forwards the only reply, one of SCAN.
@@ -124,6 +132,7 @@ impl MergeRule {
             Self::Transaction(sources) => write_replies(sources, parts, rng, reply),
             Self::HotKeys => hot_keys(parts, reply)?,
             Self::Keyspace => keyspace(parts, reply)?,
+            Self::Report { report, count } => reports::write(*report, *count, parts, reply)?,
             Self::RandomKey => {
                 // Each node has two parts: its DBSIZE, and then its key.
                 let counts = read_integers(parts.iter().step_by(2))?;
