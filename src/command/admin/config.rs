@@ -68,7 +68,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Schema::Ok)
         .finish(),
     row("rewrite", rewrite)
-        .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))
+        .gateway(GatewayRule::OneNode)
         .arity(2)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .since("2.8.0")

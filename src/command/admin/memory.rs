@@ -85,7 +85,6 @@ const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
         .tips(ALL_SHARDS_TIPS)
         .group(CommandGroup::Server)
         .since("4.0.0")
-        .follows_database()
         .complexity("O(1).")
 }
 

@@ -32,7 +32,6 @@ const SUBCOMMANDS: &[Spec] = &[
         .gateway(GatewayRule::AllNodes(NodeMerge::Report(ReportMerge::Log)))
         .arity(-2)
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
-        .follows_database()
         .complexity("O(N) where N is the number of entries returned.")
         .summary("Returns the latest entries of the slow log.")
         .history(&[("4.0.0", "Added address, port and name of the client.")])
@@ -47,7 +46,6 @@ const SUBCOMMANDS: &[Spec] = &[
             "response_policy:agg_sum",
             "nondeterministic_output",
         ])
-        .follows_database()
         .complexity("O(1).")
         .summary("Returns the number of entries in the slow log.")
         .reply(Schema::Integer)

@@ -19,6 +19,7 @@ use crate::dispatch::locks::reserved_slots;
 use crate::dispatch::path::Path;
 use crate::dispatch::route::{self, AdmitError};
 use crate::dispatch::run::{AdmittedRequest, run};
+use crate::dispatch::write_targets::write_target;
 use crate::dispatch::{blocking, checks};
 use crate::{pubsub, transaction};
 use larder_base::limits::READ_BYTES;
@@ -139,17 +140,38 @@ fn end_caching_override(session: &mut Session, args: Args<'_>, outcome: CommandO
     }
 }
 
-/// Returns whether CLIENT PAUSE blocks this request.
-pub fn paused_by(worker: &WorkerLocal, session: &Session, args: Args<'_>) -> Option<PauseKind> {
-    let (kind, _) = worker.hub.clients.paused(worker.state.unix_time())?;
-    let command = registry::table().resolve(args).ok()?;
-    match kind {
-        PauseKind::All => Some(kind),
-        PauseKind::Write => {
-            let hub = &worker.hub;
-            let is_paused = transaction::is_paused(hub, command, args);
-            (is_paused || transaction::is_exec_paused(hub, command, session)).then_some(kind)
+/// Checks a request during a CLIENT PAUSE of this kind. Returns whether it must wait.
+///
+/// A paused request must not keep slots reserved, because their readers would wait with it. So the
+/// parts of a reservation run: nobody could see its slots since before the pause.
+///
+/// # Errors
+/// It must wait on another link, or the parts behind it would.
+pub fn is_paused(
+    worker: &mut WorkerLocal,
+    session: &mut Session,
+    args: Args<'_>,
+    kind: PauseKind,
+) -> Result<bool, Error> {
+    let Ok(command) = registry::table().resolve(args) else {
+        return Ok(false);
+    };
+    let hub = &worker.hub;
+    let is_concerned = kind == PauseKind::All
+        || transaction::is_paused(hub, command, args)
+        || transaction::is_exec_paused(hub, command, session);
+
+    match session.link() {
+        _ if !is_concerned => Ok(false),
+        Some(link) if link.active_reservation.is_some() => Ok(false),
+        Some(link) if link.is_shared && !link.reservations.is_empty() => {
+            match write_target(worker, session, args).zip(session.link_mut()) {
+                Some((target, link)) => Err(link.record_busy(target.slot)),
+                // A write of a transaction is only queued.
+                None => Ok(kind == PauseKind::All),
+            }
         }
+        _ => Ok(true),
     }
 }
 

@@ -5,7 +5,6 @@
 //! - `checks`: authentication, memory, busy scripts and other checks before execution.
 //! - `eviction`: makes room for a write.
 //! - `restrictions`: checks while a snapshot is loaded or saved, and on a replica of Redis.
-//! - `missing_database`: checks if the configuration asks for more databases than the server has.
 //! - `route`: slot ownership and leases.
 //! - `run`: runs a command that has passed the checks.
 //! - `locks`: the shard locks of a command.
@@ -27,7 +26,6 @@ pub(crate) mod eviction;
 pub mod execute;
 pub(crate) mod invalidation;
 pub(crate) mod locks;
-pub(crate) mod missing_database;
 pub mod path;
 pub mod prefetch;
 pub mod redact;

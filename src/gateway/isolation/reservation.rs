@@ -26,7 +26,7 @@ use larder_cluster_rules::id::NodeId;
 use larder_cluster_rules::routing::RoutingView;
 use larder_command::cluster::gateway::{Hold, PartTarget};
 use larder_command::core::gateway_link::reservation::{
-    Effect, ReservationStage, ReserveRequest, encode_slots,
+    Effect, Patience, ReservationStage, ReserveRequest, encode_slots,
 };
 use larder_command::core::gateway_link::{LinkMessage, Refusal};
 
@@ -105,13 +105,30 @@ impl<'a> ReservedSlots<'a> {
             return Ok(reserved);
         }
 
-        reserved.sites.clear();
-        for (site, demand) in &demands {
-            let lent = attempt.pool.lend(demand.key);
-            let call = reserved.ask(*site, demand, Rc::clone(&lent), Some(lent));
-            reserved.is_granted(demand, &call).await?;
+        'attempt: loop {
+            reserved.sites.clear();
+            for (site, demand) in &demands {
+                if !reserved.wait_at(*site, demand, Patience::Turn).await? {
+                    // That node has paused its clients, which must hold up no slots of the others.
+                    reserved.sites.clear();
+                    reserved.wait_at(*site, demand, Patience::Pause).await?;
+                    continue 'attempt;
+                }
+            }
+            return Ok(reserved);
         }
-        Ok(reserved)
+    }
+
+    /// Asks one site on an upstream of its own. Returns whether it has granted the slots.
+    async fn wait_at(
+        &mut self,
+        site: Site,
+        demand: &Demand,
+        patience: Patience,
+    ) -> Result<bool, CallOutcome> {
+        let lent = self.attempt.pool.lend(demand.key);
+        let call = self.ask(site, demand, patience, Rc::clone(&lent), Some(lent));
+        self.is_granted(demand, &call).await
     }
 
     /// Groups the slots by site. The node that publishes for a transaction may have none.
@@ -162,7 +179,8 @@ impl<'a> ReservedSlots<'a> {
             if upstream.is_full(options.backpressure_bytes) {
                 return Ok(false);
             }
-            calls.push_back((demand, self.ask(*site, demand, upstream, None)));
+            let call = self.ask(*site, demand, Patience::None, upstream, None);
+            calls.push_back((demand, call));
         }
 
         let all_granted = async {
@@ -186,11 +204,12 @@ impl<'a> ReservedSlots<'a> {
         Ok(false)
     }
 
-    /// Sends the request for a site's slots. On a `lent` upstream, it waits for its turn.
+    /// Sends the request for a site's slots.
     fn ask(
         &mut self,
         site: Site,
         demand: &Demand,
+        patience: Patience,
         upstream: Rc<Upstream>,
         lent: Option<LentUpstream>,
     ) -> Rc<UpstreamCall> {
@@ -199,7 +218,7 @@ impl<'a> ReservedSlots<'a> {
             id,
             slots: &encode_slots(&demand.slots),
             effect: self.attempt.request.effect,
-            waits: lent.is_some(),
+            patience,
         }));
         let call = upstream.send(&self.attempt.notifier, &message, 1);
 

@@ -207,6 +207,17 @@ fn hold(context: &mut GatewayContext<'_>, id: PartId, request: &mut PendingReque
         if request.merge == MergeRule::FewestReplicas {
             return finish_part(context.order(), id, request, PartReply::short(":0\r\n"));
         }
+        // A node that is only frozen would return with its old settings, such as no password.
+        if request.merge == MergeRule::Settings
+            && let Some(member) = request.parts[id.part].target.member(&view)
+        {
+            let error = Error::err(format!(
+                "Node {} is down, so only the others have the change. Repeat it when that node is back",
+                member.name
+            ));
+            let reply = PartReply::short(format!("-{error}\r\n"));
+            return finish_part(context.order(), id, request, reply);
+        }
         if !request.parts.iter().all(is_absent) {
             request.parts[id.part].state = PartState::Skipped;
             return context.order().finish(id, Ending::Result);

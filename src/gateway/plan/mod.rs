@@ -378,7 +378,9 @@ fn plan_all_nodes(
     merge: NodeMerge,
     args: Args<'_>,
 ) -> Result<SplitRequest, Error> {
-    let mut nodes: Vec<NodeId> = view.table.present().map(|member| member.id).collect();
+    let members = view.table.members.iter();
+    let asked = members.filter(|member| member.is_present() || merge == NodeMerge::Settings);
+    let mut nodes: Vec<NodeId> = asked.map(|member| member.id).collect();
     if matches!(merge, NodeMerge::FewestReplicas) {
         nodes.retain(|id| view.table.owned_ranges(*id).next().is_some());
     }
@@ -388,7 +390,8 @@ fn plan_all_nodes(
 
     let merge_rule = match merge {
         NodeMerge::Scan => return scan(args),
-        NodeMerge::AllOk | NodeMerge::Settings => MergeRule::AllOk,
+        NodeMerge::AllOk => MergeRule::AllOk,
+        NodeMerge::Settings => MergeRule::Settings,
         NodeMerge::AnyOk => MergeRule::AnyOk,
         NodeMerge::Kills if args.len() == 3 => MergeRule::AnyOk,
         NodeMerge::Sum | NodeMerge::Kills => MergeRule::Sum,

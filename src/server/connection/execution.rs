@@ -15,7 +15,7 @@ use larder_base::wait::{RetryReason, Wait};
 use larder_command::cluster::gateway::handle_message;
 use larder_command::core::context::WorkerLocal;
 use larder_command::core::session::{Closing, Session};
-use larder_command::dispatch::execute::{CommandOutcome, execute_inline, paused_by, refuse};
+use larder_command::dispatch::execute::{CommandOutcome, execute_inline, is_paused, refuse};
 use larder_command::dispatch::path::{self, Path};
 use larder_gateway::GatewayContext;
 use larder_hub::clients::flag;
@@ -355,12 +355,20 @@ impl Connection {
 
         // A client without the password gets its errors at once, so that it cannot fill the input
         // buffer.
-        if let Some((_, deadline)) = worker.hub.clients.paused(worker.state.unix_time())
+        if let Some((kind, deadline)) = worker.hub.clients.paused(worker.state.unix_time())
             && self.movable.session.authenticated
-            && paused_by(worker, &self.movable.session, *args).is_some()
         {
-            let left_ms = left_ms(worker.state.now_ms, deadline.as_millis());
-            return self.prepare_retry(RetryReason::Wait(Wait::ClientPause { left_ms }));
+            match is_paused(worker, &mut self.movable.session, *args, kind) {
+                Ok(false) => {}
+                Ok(true) => {
+                    let left_ms = left_ms(worker.state.now_ms, deadline.as_millis());
+                    return self.prepare_retry(RetryReason::Wait(Wait::ClientPause { left_ms }));
+                }
+                Err(error) => {
+                    refuse(worker, &mut self.movable.session, reply, *args, error);
+                    return self.end_missed_turn(MissedTurn::Refused);
+                }
+            }
         }
 
         if needs_ticket

@@ -464,8 +464,8 @@ fn subscribers_at_the_gateway_see_one_server() {
         }
     }
     let mut publisher = gateway(&cluster, 0).hello3();
-    publisher.check("PUBLISH news a", "1");
-    publisher.check("PUBLISH weather b", "1");
+    publisher.check("PUBLISH news a", "3");
+    publisher.check("PUBLISH weather b", "3");
     for listener in &mut listeners {
         assert_eq!(words(&listener.receive()), ["message", "news", "a"]);
         assert_eq!(
@@ -475,7 +475,7 @@ fn subscribers_at_the_gateway_see_one_server() {
     }
     publisher.check("PUBSUB CHANNELS", "[\"news\"]");
     publisher.check("PUBSUB NUMSUB news none", "[\"news\", 3, \"none\", 0]");
-    publisher.check("PUBSUB NUMPAT", "3");
+    publisher.check("PUBSUB NUMPAT", "1");
     assert_eq!(
         publisher.line("PUBSUB SHARDCHANNELS").items().len(),
         channels.len()

@@ -240,10 +240,11 @@ fn events_monitors_and_invalidations_know_the_database() {
     let mut monitor = owner.node.connect(false);
     monitor.check("MONITOR", "OK");
     // The clock stands still from here on.
-    writer.advance_clock(1);
+    let mut control = owner.node.connect(false);
+    control.advance_clock(1);
     writer.check("SET k v EX 1000", "OK");
     reader.check("GET k", "\"v\"");
-    writer.advance_clock(1_000_001);
+    control.advance_clock(1_000_001);
     for event in ["set", "expired"] {
         assert_eq!(
             subscriber.receive().to_string(),

@@ -19,8 +19,9 @@ use crate::server::SetOnDrop;
 
 pub const MAXMEMORY: &str = "32mb";
 pub const PEAK_MAX_BYTES: usize = (32 + 32 / 4 + 32) * MEGABYTE;
-/// The ways exceed the sizes for which the handbook promises that peak. A gateway's buffer grows
-/// with another node's reply, so for a moment it may have a second copy of half of `maxmemory`.
+/// The ways exceed the sizes for which the handbook promises that peak. A gateway's buffer
+/// doubles while a reply of unknown length arrives, and the allocator keeps the smaller ones for a
+/// moment: a list of 12 MB takes 27 MB, and a string of that size 12 MB.
 pub const GATEWAY_PEAK_MAX_BYTES: usize = PEAK_MAX_BYTES + 32 / 2 * MEGABYTE;
 
 pub struct Entrance {

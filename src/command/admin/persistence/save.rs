@@ -44,7 +44,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .group(CommandGroup::Server)
         .since("1.0.0")
-        .follows_database()
         .complexity("O(1).")
         .summary("Returns the Unix time of the last successful snapshot, or of the server's start.")
         .reply(Schema::Integer)

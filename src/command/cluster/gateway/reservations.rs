@@ -3,7 +3,7 @@
 use crate::core::context::WorkerLocal;
 use crate::core::gateway_link::LinkSession;
 use crate::core::gateway_link::reservation::{
-    ActiveReservation, Effect, ReservationStage, ReserveRequest,
+    ActiveReservation, Effect, Patience, ReservationStage, ReserveRequest,
 };
 use crate::core::session::Session;
 use crate::dispatch::eviction::evict_from;
@@ -15,7 +15,7 @@ use larder_config::choices::WriteAcks;
 use larder_hub::clients::PauseKind;
 use larder_resp::error::Error;
 
-/// Reserves slots for a link. Returns false if the request does not wait, and would have to.
+/// Reserves slots for a link. Returns false if it would have to wait beyond its patience.
 ///
 /// # Errors
 /// It must be tried again, or this node could not run its parts now.
@@ -29,16 +29,19 @@ pub(super) fn reserve(
     if let Some((kind, until)) = worker.hub.clients.paused(worker.state.unix_time())
         && (kind == PauseKind::All || request.effect != Effect::Reads)
     {
+        if request.patience != Patience::Pause {
+            return Ok(false);
+        }
         let left_ms = left_ms(worker.state.now_ms, until.as_millis());
         return Err(AdmitError::Wait(Wait::ClientPause { left_ms }));
     }
 
     let all = &worker.hub.cluster.reservations;
     let place = place.or_else(|| {
-        if request.waits {
-            Some(all.join(request.slots(), Sharing::Exclusive, Some(&session.client)))
-        } else {
+        if request.patience == Patience::None {
             all.try_reserve(request.slots(), &session.client)
+        } else {
+            Some(all.join(request.slots(), Sharing::Exclusive, Some(&session.client)))
         }
     });
     let Some(reservation) = place else {

@@ -116,7 +116,7 @@ pub enum LinkMessage<'a> {
     },
     /// Asks for the reply of the link's [`ReservedElements`].
     Take,
-    /// Reserves slots for this link. The reply is 1, or 0 if the request would have to wait.
+    /// Reserves slots for this link. The reply is 1, or 0 if the request lacks the patience.
     #[serde(borrow)]
     Reserve(ReserveRequest<'a>),
     /// The requests until `Leave` belong to this reservation.

@@ -43,8 +43,19 @@ pub struct ReserveRequest<'a> {
     /// The result of [`encode_slots`].
     pub slots: &'a [u8],
     pub effect: Effect,
-    /// The reply waits until the slots are granted. Only for a link that no other request needs.
-    pub waits: bool,
+    pub patience: Patience,
+}
+
+/// What the reply to a [`ReserveRequest`] may wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Patience {
+    /// Nothing, because other requests need the link.
+    None,
+    /// Its turn in the slots. The request has slots at other nodes, and must not keep them for
+    /// long.
+    Turn,
+    /// Also the end of CLIENT PAUSE.
+    Pause,
 }
 
 impl ReserveRequest<'_> {

@@ -92,7 +92,8 @@ pub enum CoverMerge {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeMerge {
     AllOk,
-    /// CONFIG SET: as `AllOk`. The agreed settings need only the connected node.
+    /// CONFIG SET: as `AllOk`, but no node may be down. The agreed settings need only the
+    /// connected node.
     Settings,
     /// One OK suffices.
     AnyOk,

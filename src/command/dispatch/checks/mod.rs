@@ -2,6 +2,7 @@
 //! client sees. They change no data except by eviction.
 
 mod joining;
+pub(crate) mod missing_database;
 
 use crate::acl;
 use crate::acl::check::{AclRequest, DenialContext};
@@ -15,7 +16,7 @@ use crate::data::{growth, string};
 use crate::dispatch::eviction::evict;
 use crate::dispatch::path::Path;
 use crate::dispatch::route::{self, AdmitError};
-use crate::dispatch::{acks, missing_database, restrictions};
+use crate::dispatch::{acks, restrictions};
 use larder_base::slot::Slot;
 use larder_cache_policy::memory_budget::{Budget, SMALL_WRITE_BYTES};
 use larder_hub::Hub;

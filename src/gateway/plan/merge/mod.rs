@@ -31,6 +31,8 @@ pub(crate) enum MergeRule {
     FewestReplicas,
     /// Replies OK if all parts did.
     AllOk,
+    /// As `AllOk`, but a node that is down counts as an error.
+    Settings,
     /// Replies OK to a flush, whose parts are numbers of keys.
     Flushed,
     /// Replies OK if one part did. Any other error takes precedence over NOTBUSY.
@@ -89,7 +91,9 @@ impl MergeRule {
 
     fn try_write(&self, parts: &[&[u8]], rng: &mut Rng, reply: &mut Reply) -> Option<()> {
         match self {
-            Self::AsIs | Self::Scan | Self::AllOk | Self::AnyOk => reply.relay(parts.first()?),
+            Self::AsIs | Self::Scan | Self::AllOk | Self::Settings | Self::AnyOk => {
+                reply.relay(parts.first()?)
+            }
             Self::Flushed => reply.ok(),
             Self::Sum => reply.integer(read_integers(parts)?.iter().sum()),
             Self::FewestReplicas => reply.integer(read_integers(parts)?.into_iter().min()?),

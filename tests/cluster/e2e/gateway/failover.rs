@@ -242,7 +242,9 @@ fn a_flood_is_slowed_until_the_hold_ends_with_the_slot_and_its_node() {
             sent.load(Ordering::Relaxed)
         });
         other.check(&format!("GET {near}"), "nil");
-        other.check("CONFIG SET gateway-hold-timeout 1", "OK");
+        cluster
+            .connect(0)
+            .check("CONFIG SET gateway-hold-timeout 1", "OK");
         assert!(accepted < REQUESTS, "the gateway has read all requests");
     });
     let error = format!(

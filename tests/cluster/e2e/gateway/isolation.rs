@@ -50,6 +50,50 @@ fn requests_over_several_slots_are_serializable() {
 }
 
 #[test]
+fn a_pause_of_writes_leaves_no_slot_reserved() {
+    let cluster = start(&[]);
+    let [a, b, c] = [0, 1, 2].map(|number| key_of(&cluster, number));
+    let writes = [
+        format!("MSET {a} 1 {b} 1 {c} 1"),
+        format!("MSET {c} 2 {b} 2 {a} 2"),
+        format!("SET {{{b}}}other 1"),
+    ];
+
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let _writing = SetOnDrop(&is_over);
+        for write in writes.iter().chain(&writes) {
+            let mut writer = connect(&cluster, 0);
+            let is_over = &is_over;
+            scope.spawn(move || {
+                while !is_over.load(Ordering::Relaxed) {
+                    writer.check(write, "OK");
+                }
+            });
+        }
+
+        let mut reader = connect(&cluster, 2);
+        let mut read = || reader.cmd(&["MGET", &a, &b, &c]);
+        for mut admin in [connect(&cluster, 1), cluster.connect(1), cluster.connect(2)] {
+            for _ in 0..10 {
+                admin.check("CLIENT PAUSE 600000 WRITE", "OK");
+                let values = read();
+                assert!(
+                    values
+                        .items()
+                        .iter()
+                        .all(|value| *value == values.items()[0]),
+                    "{values}"
+                );
+                assert_eq!(read(), values);
+                admin.check("CLIENT UNPAUSE", "OK");
+                read();
+            }
+        }
+    });
+}
+
+#[test]
 fn a_flood_of_conflicting_transactions_starves_nobody() {
     const FLOODERS: usize = 12;
     const ROUNDS: usize = 10;

@@ -108,7 +108,10 @@ fn pushes_and_publications_wait_for_the_replicas_of_the_gateways_own_node() {
             .into_iter()
             .all(|at| direct.cmd(&["EXISTS", &keys[at]]).integer() == 1)
     });
-    direct.check_all(&format!("LLEN {} => 0\nPUBLISH news earlier => 1", keys[1]));
+    // A read of the queue would wait for the transaction.
+    let statistics = direct.line("INFO commandstats").text();
+    assert!(!statistics.contains("cmdstat_rpush"), "{statistics}");
+    direct.check("PUBLISH news earlier", "1");
     subscriber.expect(r#"["message", "news", "earlier"]"#);
 
     for replica in [1, 2] {

@@ -2,7 +2,7 @@
 
 use super::{connect, gateway, key_of, start};
 use support::client::Client;
-use support::cluster::Cluster;
+use support::cluster::{Cluster, SHORT_TIMEOUT};
 
 fn at_each_gateway(cluster: &Cluster) -> [Client; 3] {
     [0, 1, 2].map(|number| connect(cluster, number))
@@ -17,6 +17,20 @@ fn a_gateway_answers_for_all_nodes() {
     check_reports(&cluster);
     check_refusals(&cluster);
     check_settings(&cluster);
+}
+
+#[test]
+fn a_setting_that_a_frozen_node_has_missed_gets_no_ok() {
+    let cluster = start(SHORT_TIMEOUT);
+    let mut admin = connect(&cluster, 0);
+    cluster.signal(2, "STOP");
+    // The first one is under way when the node is declared dead.
+    for line in ["CONFIG SET timeout 77", "CONFIG SET requirepass secret"] {
+        let reply = admin.line(line).to_string();
+        assert!(reply.contains(" is down, so only the others "), "{reply}");
+    }
+    let mut stranger = Client::connect(gateway(&cluster, 1)).expect("the gateway");
+    stranger.check("GET k", "-NOAUTH Authentication required.");
 }
 
 fn check_receivers(cluster: &Cluster) {
@@ -138,7 +152,7 @@ fn check_reports(cluster: &Cluster) {
 fn check_refusals(cluster: &Cluster) {
     let mut client = connect(cluster, 1);
     let way = format!("the port of that node, such as {}", cluster.address(1));
-    for line in ["SHUTDOWN", "MONITOR", "MEMORY STATS", "LATENCY DOCTOR"] {
+    for line in ["SHUTDOWN", "MONITOR", "MEMORY STATS", "CONFIG REWRITE"] {
         let reply = client.line(line).to_string();
         assert!(
             reply.starts_with("-ERR") && reply.ends_with(&way),

@@ -141,10 +141,6 @@ fn a_transaction_gets_reports_on_the_node_of_its_database() {
             "INFO memory",
             "INFO clients",
             "ROLE",
-            "LASTSAVE",
-            "MEMORY STATS",
-            "SLOWLOG GET",
-            "SLOWLOG LEN",
             "FUNCTION LIST",
             "COMMAND COUNT",
             "MODULE LIST",
@@ -166,11 +162,13 @@ fn a_transaction_gets_reports_on_the_node_of_its_database() {
         assert!(replies.items()[1].to_string().contains("16"), "{replies}");
 
         client.check("MULTI", "OK");
-        let refused = client.line("CLIENT SETNAME shared").to_string();
-        assert!(
-            refused.ends_with("Send it outside the transaction"),
-            "{refused}"
-        );
+        for line in ["CLIENT SETNAME shared", "SLOWLOG GET", "LASTSAVE"] {
+            let refused = client.line(line).to_string();
+            assert!(
+                refused.ends_with("Send it outside the transaction"),
+                "{refused}"
+            );
+        }
     }
     assert_eq!(
         run_ids.len(),
@@ -331,7 +329,7 @@ fn subscribers_and_caching_clients_learn_of_changes_on_any_node() {
 #[ignore = "nightly"]
 fn a_monitor_sees_each_command_of_its_gateway_once() {
     let cluster = start(&[]);
-    let mut monitor = connect(&cluster, 0);
+    let mut monitor = cluster.connect(0);
     monitor.check("MONITOR", "OK");
     let keys: Vec<String> = (0..3).map(|number| key_of(&cluster, number)).collect();
     let mut client = connect(&cluster, 0);
