@@ -257,7 +257,8 @@ fn parameters_change_at_all_nodes_or_the_status_shows_the_difference() {
         );
         assert!(parameter(&cluster, 0, "maxmemory-policy").contains("volatile-or-string-lru"));
     }
-    client.check("CONFIG SET maxmemory-policy noeviction timeout 777", "OK");
+    let mut node = cluster.connect(0);
+    node.check("CONFIG SET maxmemory-policy noeviction timeout 777", "OK");
     for number in 0..3 {
         assert!(parameter(&cluster, number, "maxmemory-policy").contains("noeviction"));
     }

@@ -271,7 +271,9 @@ impl Cache {
 fn no_value_stays_outdated_while_slots_migrate_and_a_node_fails() {
     let mut cluster = start(SHORT_TIMEOUT);
     let keys: Vec<String> = (0..KEYS).map(|index| format!("c:{index}")).collect();
-    let mut writer = connect(&cluster, 1);
+    let address = gateway(&cluster, 1);
+    let open = || Client::connect(address).expect("the gateway");
+    let mut writer = open();
     let mut cache = Cache {
         client: connect(&cluster, 0).hello3(),
         values: HashMap::new(),
@@ -283,7 +285,11 @@ fn no_value_stays_outdated_while_slots_migrate_and_a_node_fails() {
         scope.spawn(|| {
             let numbers = (0..).take_while(|_| !stop.load(Ordering::Relaxed));
             for number in numbers {
-                writer.cmd(&["SET", &keys[number * 7 % KEYS], &number.to_string()]);
+                writer.send(&["SET", &keys[number * 7 % KEYS], &number.to_string()]);
+                // A write that is under way to the killed node closes its connection.
+                if writer.reply_or_close().is_none() {
+                    writer = open();
+                }
             }
         });
         scope.spawn(|| {
@@ -303,7 +309,7 @@ fn no_value_stays_outdated_while_slots_migrate_and_a_node_fails() {
         cluster.wait_ok();
         drop(running);
     });
-    let mut other = Client::connect(gateway(&cluster, 1)).expect("the gateway");
+    let mut other = open();
     cluster.wait("the cache has all values, and none is outdated", || {
         cache.fill(&keys);
         cache.values.len() == KEYS
