@@ -548,16 +548,17 @@ const PIPELINES: [&[Request]; 7] = {
 fn the_gateway_keeps_the_order_of_each_slot() {
     let is_full = std::env::var_os("LARDER_TEST_FULL").is_some();
     for requests in PIPELINES {
-        // With two faults, the pipeline of split reads has millions of states.
+        // The pipeline of split reads has millions of states.
         let is_large = requests
             .iter()
             .all(|request| request.0 == gateway_order::Command::Mget);
         let model = GatewayOrder {
             requests,
-            faults: if is_large && !is_full { 1 } else { 2 },
+            faults: 2,
             mistake: None,
         };
-        holds_within(&format!("{requests:?}"), model, None);
+        let states_max = (is_large && !is_full).then(bound);
+        holds_within(&format!("{requests:?}"), model, states_max);
     }
 }
 
