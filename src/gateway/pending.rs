@@ -40,8 +40,8 @@ use larder_resp::request::{RequestLimits, Scan, Scanner};
 const TRACK_REQUEST_BYTES: usize = 80;
 /// Memory of a part beside its request and its reply, also in its upstream.
 const PART_BYTES: usize = 384;
-/// The clocks of two nodes run at rates that differ by less than one part in this many.
-const CLOCK_RATE_DIVISOR: u32 = 16;
+/// The clocks of two nodes may differ by a tenth, so one may count a ninth more than the other.
+const CLOCK_RATE_DIVISOR: u32 = 9;
 
 /// What a part has at hand. The order decides when it starts.
 pub(crate) enum PartState {
