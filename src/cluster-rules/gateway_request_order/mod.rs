@@ -57,6 +57,7 @@ impl Scope {
         matches!(self, Self::Alone | Self::AllSlots)
     }
 
+    /// Whether later requests must keep out of its slots while it is pending.
     fn has_span(self) -> bool {
         matches!(self, Self::SplitRead | Self::Isolated)
     }

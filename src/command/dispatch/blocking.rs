@@ -86,7 +86,7 @@ fn serve_blocked_client(worker: &mut WorkerLocal, waiter: &Waiter) -> bool {
     parked.session.run_mode = RunMode::Rerun;
     let outcome = rerun(worker, parked);
     parked.session.run_mode = RunMode::Direct;
-    // No further change may follow, so the client must wait for its turn in the slot by itself.
+    // The key may not change again and wake this client, so it waits for the reservation to end.
     if outcome == CommandOutcome::Retry(RetryReason::Wait(Wait::Reservation)) {
         drop(state);
         waiter.request_retry();

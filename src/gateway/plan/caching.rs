@@ -61,7 +61,8 @@ impl OwnWrites {
 }
 
 /// Records the keys that a forwarded request reads, if its client tracks keys. A script counts as a
-/// read of all its keys, and its node names any others. Returns whether it may read any.
+/// read of its declared keys; the owner reports the undeclared ones. Returns whether the request
+/// may read a key.
 pub(crate) fn record_reads(hub: &Hub, session: &Session, args: Args<'_>) -> bool {
     if !session.caching.on || !session.caching.applies() {
         return false;

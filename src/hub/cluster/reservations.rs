@@ -45,7 +45,7 @@ struct ReservationState {
 #[derive(Debug)]
 struct Requester {
     client: Arc<Client>,
-    /// Set when it has found itself granted.
+    /// When an exclusive request got its slots. [`HELD_MAX`] counts from then.
     granted_at: Option<RunTime>,
 }
 

@@ -15,7 +15,8 @@ use larder_config::choices::WriteAcks;
 use larder_hub::clients::PauseKind;
 use larder_resp::error::Error;
 
-/// Reserves slots for a link. Returns false if it would have to wait beyond its patience.
+/// Reserves slots for a link. Returns false if they are taken or paused, and the request's
+/// [`Patience`] does not allow that wait.
 ///
 /// # Errors
 /// It must be tried again, or this node could not run its parts now.
